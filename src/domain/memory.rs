@@ -10,7 +10,7 @@
 
 use super::{Content, Entry, Key, ValueKind};
 
-/// What an entry takes in the tables of a store, beside its key and value. It is 43 on average. The rest is for what removals
+/// What an entry takes in the tables of a store, beside its key and value. It is 44 on average. The rest is for what removals
 /// leave empty.
 const SLOT_BYTES: usize = (size_of::<Key>() + size_of::<Entry>()) * 3 / 2;
 

@@ -3,17 +3,21 @@
 //! The entries are in a vector, which grows by a fifth at a time. Only their places are in a hash table, which doubles. So what is
 //! empty are mostly places of 5 bytes, not entries of 32.
 
-use hashbrown::HashTable;
-use hashbrown::hash_table;
 use std::hash::BuildHasher;
+use std::ops::Range;
 
+use hashbrown::{HashTable, hash_table};
 use rapidhash::quality::SeedableState;
 
-use crate::domain::{Entry, Key};
+use crate::domain::{Entry, Key, KeyHash};
+
+use super::table_number::section_of;
 
 /// Entries by their keys.
 pub(super) struct EntryMap {
     entries: Vec<(Key, Entry)>,
+    /// The [section](section_of) of each entry, so that a listing need not read all keys.
+    sections: Vec<u8>,
     /// The place of each entry.
     places: HashTable<u32>,
     hasher: SeedableState<'static>,
@@ -21,7 +25,7 @@ pub(super) struct EntryMap {
 
 impl EntryMap {
     pub(super) const fn new(hasher: SeedableState<'static>) -> Self {
-        Self { entries: Vec::new(), places: HashTable::new(), hasher }
+        Self { entries: Vec::new(), sections: Vec::new(), places: HashTable::new(), hasher }
     }
 
     pub(super) fn get(&self, key: &Key) -> Option<&Entry> {
@@ -44,7 +48,7 @@ impl EntryMap {
 
     /// Puts an entry in the place of the one that the key has. Returns that one.
     pub(super) fn insert(&mut self, key: Key, entry: Entry) -> Option<Entry> {
-        let Self { entries, places, hasher } = self;
+        let Self { entries, sections, places, hasher } = self;
         let is_same =
             |place: &u32| entries.get(*place as usize).is_some_and(|(held, _)| *held == key);
         let hash_of =
@@ -59,7 +63,9 @@ impl EntryMap {
                 place.insert(u32::try_from(entries.len()).unwrap_or(u32::MAX));
                 if entries.len() == entries.capacity() {
                     entries.reserve_exact(growth(entries.capacity()));
+                    sections.reserve_exact(entries.capacity() - entries.len());
                 }
+                sections.push(section_of(KeyHash::of_whole(&key)));
                 entries.push((key, entry));
                 None
             }
@@ -73,6 +79,7 @@ impl EntryMap {
         });
         let (place, _) = found.ok()?.remove();
         let (_, removed) = self.entries.swap_remove(place as usize);
+        self.sections.swap_remove(place as usize);
         // The last entry has taken its place.
         if let Some((moved, _)) = self.entries.get(place as usize) {
             let (hash, last) = (self.hasher.hash_one(moved), self.entries.len());
@@ -87,6 +94,17 @@ impl EntryMap {
         self.entries.iter().map(|(key, entry)| (key, entry))
     }
 
+    pub(super) const fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The entries in these sections. No other entry is read.
+    pub(super) fn in_sections(&self, wanted: Range<usize>) -> impl Iterator<Item = (&Key, &Entry)> {
+        let all = self.sections.iter().zip(&self.entries);
+        all.filter(move |(section, _)| wanted.contains(&usize::from(**section)))
+            .map(|(_, (key, entry))| (key, entry))
+    }
+
     pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
         self.entries.iter().map(|(key, _)| key)
     }
@@ -98,7 +116,9 @@ impl EntryMap {
     /// The memory of the table, without that of keys and values, in bytes.
     #[cfg(test)]
     pub(super) fn table_bytes(&self) -> usize {
-        self.entries.capacity() * size_of::<(Key, Entry)>() + self.places.allocation_size()
+        self.entries.capacity() * size_of::<(Key, Entry)>()
+            + self.sections.capacity()
+            + self.places.allocation_size()
     }
 }
 
@@ -136,6 +156,8 @@ mod tests {
                 prop_assert_eq!(map.get_mut(&key).cloned(), model.get(&key).cloned());
             }
             prop_assert!(map.iter().collect::<BTreeMap<_, _>>() == model.iter().collect());
+            let first_half = model.iter().filter(|(key, _)| section_of(KeyHash::of(key)) < 128);
+            prop_assert!(map.in_sections(0..128).collect::<BTreeMap<_, _>>() == first_half.collect());
             prop_assert!(model.keys().all(|key| map.contains_key(key)) && map.keys().count() == model.len());
         }
     }

@@ -262,21 +262,7 @@ impl Store for TableStore {
     fn list(&self, from: Cursor, prefix: &[u8], limit: usize, now: Timestamp) -> KeyPage {
         let number = table_of(KeyHash::from_u64(from.first_hash()));
         let Some(table) = self.tables.get(number) else { return KeyPage::default() };
-        let table = table.read();
-        // The keys are all over the memory. This fetches many at once. The next loop would wait for one after the other.
-        std::hint::black_box(table.own.keys().fold(0, |all, key| all ^ key.as_bytes().len()));
-        let has_own = |key: &Key| table.own.get(key).is_some_and(|own| !own.is_tombstone());
-        let with_value =
-            table.own.iter().filter(|(key, own)| !own.is_tombstone() && !key.is_part());
-        let others = table.groups.keys().filter(|key| !has_own(key));
-        let keys = with_value.map(|(key, _)| key).chain(others);
-        let wanted = keys.filter(|key| key.as_bytes().starts_with(prefix));
-        let wanted = wanted.map(|key| (Cursor::of(KeyHash::of(key)), key));
-        let mut wanted: Vec<_> = wanted.filter(|(place, _)| *place >= from).collect();
-        wanted.sort_unstable_by_key(|(place, _)| *place);
-        // Whether a key has expired is only known from its value, which is somewhere else again.
-        let live = wanted.into_iter().filter(|(_, key)| table.is_live(key, now));
-        KeyPage::of(live, limit, start_of(number + 1))
+        KeyPage::of(table.read().list(from, prefix, limit, now), limit, start_of(number + 1))
     }
 
     fn recount(&self, buckets: &BucketSet) -> u64 {

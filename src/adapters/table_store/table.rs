@@ -94,15 +94,6 @@ impl Table {
         state
     }
 
-    /// Whether a client finds this key.
-    pub(super) fn is_live(&self, key: &Key, now: Timestamp) -> bool {
-        let (own, lifetime) = (self.own.get(key), self.lifetimes.get(key));
-        if own.is_some_and(|own| KeyState::is_live(own, lifetime, || now)) {
-            return true;
-        }
-        self.live_part(key, now, |_| true).is_some()
-    }
-
     /// The value of the first part of a key that lives and fulfills this.
     pub(super) fn live_part(
         &self,

@@ -15,19 +15,33 @@ use std::sync::LazyLock;
 
 use crate::domain::{Bucket, Cursor, KeyHash};
 
-/// The number of tables, each with a lock. A page of a listing costs a scan of one table.
+/// The number of tables, each with a lock.
 pub(super) const TABLES: usize = 1 << TABLE_BITS;
 const TABLE_BITS: u32 = 12;
 
+/// The range of each table has this many sections. A page of a listing reads only the keys of some sections.
+pub(super) const SECTIONS: usize = 1 << u8::BITS;
+
 /// The number of the table that holds keys with this hash. It rises with the hash.
-///
-/// The highest bits of the hash are a fraction x of 1, evenly distributed. The number is log2(1 + x) of the tables,
-/// approximated to a hundredth by x + 0.343 x (1 - x).
 pub(super) const fn table_of(hash: KeyHash) -> usize {
+    position_of(hash) / SECTIONS
+}
+
+/// The section of its table that a hash is in. Within a table, it rises with the hash.
+pub(super) const fn section_of(hash: KeyHash) -> u8 {
+    position_of(hash).to_le_bytes()[0]
+}
+
+/// The number of a hash's section among those of all tables.
+///
+/// The highest bits of the hash are a fraction x of 1, evenly distributed. The number is log2(1 + x) of the sections,
+/// approximated to a hundredth by x + 0.343 x (1 - x).
+#[expect(clippy::cast_possible_truncation, reason = "it has 20 bits")]
+const fn position_of(hash: KeyHash) -> usize {
     const ONE: u64 = 1 << 32;
     let even = hash.as_u64() >> 32;
     let curved = even + ((even * (ONE - even)) >> 32) * 343 / 1_000;
-    (curved >> (32 - TABLE_BITS)) as usize
+    (curved >> (32 - TABLE_BITS - u8::BITS)) as usize
 }
 
 /// The first place in the table with this number; `None` if there is no such table.
