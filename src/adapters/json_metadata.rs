@@ -178,6 +178,8 @@ struct MetadataForm {
     phase: PhaseForm,
     cluster: String,
     members: Vec<MemberForm>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    replacements: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -206,6 +208,7 @@ impl From<&NodeMetadata> for MetadataForm {
             phase: metadata.phase.into(),
             cluster: metadata.cluster.clone(),
             members: metadata.members.iter().map(MemberForm::from).collect(),
+            replacements: metadata.replacements.iter().map(NodeId::to_string).collect(),
         }
     }
 }
@@ -220,6 +223,11 @@ impl TryFrom<MetadataForm> for NodeMetadata {
             phase: form.phase.into(),
             cluster: form.cluster,
             members: form.members.into_iter().map(Member::try_from).collect::<Result<_, _>>()?,
+            replacements: form
+                .replacements
+                .iter()
+                .map(|id| parse_id(id))
+                .collect::<Result<_, _>>()?,
         })
     }
 }
@@ -296,6 +304,7 @@ mod tests {
                 member(2, Phase::Joined),
                 member(3, Phase::Left),
             ],
+            replacements: vec![NodeId::new(2)],
         }
     }
 

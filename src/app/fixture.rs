@@ -116,6 +116,7 @@ impl Fixture {
             phase: Phase::Joined,
             cluster: "lally".into(),
             members: Vec::new(),
+            replacements: Vec::new(),
         };
         let node = Node::new(parts, self.settings, &metadata, Start::Resume);
         for peer in self.peers {

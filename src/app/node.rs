@@ -109,7 +109,7 @@ impl Node {
         let members = Arc::new(Members::new(
             &settings.cluster,
             me.clone(),
-            metadata.members.clone(),
+            metadata,
             start,
             Arc::clone(replica.fence().horizon()),
         ));

@@ -150,7 +150,7 @@ pub(super) struct Known {
     pub(super) liveness: Liveness,
     pub(super) quorum_status: QuorumStatus,
     /// Whether it may have had another address before. This is so if it had one, or if this node did not see it join.
-    may_have_moved: bool,
+    pub(super) may_have_moved: bool,
 }
 
 impl Known {
@@ -470,7 +470,9 @@ mod tests {
         assert_eq!(view.replace_by(&joins), []);
         assert_eq!(view.replicas().count(), 2);
         view.merge_announced(joined.clone());
+        assert_eq!(view.replacements(), [joined.id]);
         assert_eq!(view.replace_by(&joined), [lost.forgotten()]);
+        assert_eq!(view.replacements(), []);
         assert_eq!(view.replace_by(&joined), []);
         let peers: Vec<_> = view.peers().map(|m| m.id.as_u64()).collect();
         assert_eq!((peers, view.replicas().count(), view.size()), (vec![3], 2, 2));
@@ -487,7 +489,7 @@ mod tests {
         assert_eq!(view.replace_by(&moved), []);
         view.merge_announced(moved.clone());
         assert_eq!(view.replace_by(&moved), []);
-        assert_eq!(view.size(), 3);
+        assert_eq!((view.size(), view.replacements()), (3, vec![]));
     }
 
     /// Every sequence of five records of a member, in three phases, each with a new generation.

@@ -35,6 +35,24 @@ impl MemberView {
         self.others.values().filter_map(Known::to_remember)
     }
 
+    /// The members that this node saw join at the address of another member, which is not
+    /// [replaced](Self::replace_by) yet. This node must save them. Otherwise, after a restart of all members, nobody
+    /// would know that they are new there, and the old members would count for ever.
+    pub fn replacements(&self) -> Vec<NodeId> {
+        let shares_address = |new: &&Member| {
+            self.peers().any(|old| old.id != new.id && old.grpc_addr == new.grpc_addr)
+        };
+        let seen_joining = self.others.values().filter(|known| !known.may_have_moved);
+        seen_joining.map(|known| &known.record).filter(shares_address).map(|new| new.id).collect()
+    }
+
+    /// Takes back what [`replacements`](Self::replacements) returned before the restart.
+    pub fn restore_replacements(&mut self, replacements: &[NodeId]) {
+        for (id, known) in &mut self.others {
+            known.may_have_moved &= !replacements.contains(id);
+        }
+    }
+
     /// Whether a member had left when this node stopped, and has not been heard of since.
     pub fn may_be_back(&self, id: NodeId) -> bool {
         self.others.get(&id).is_some_and(|known| known.quorum_status == QuorumStatus::MayBeBack)

@@ -18,7 +18,7 @@ use crate::domain::{Liveness, Member, NodeId};
 #[cfg_attr(test, mockall::automock)]
 #[async_trait]
 pub trait FailureDetector: Send + Sync + 'static {
-    /// Starts to watch this member. A second call is harmless.
+    /// Starts to watch this member. If it does not answer, it is reported down, also if it was reported so before.
     fn watch(&self, member: &Member);
 
     /// Stops watching a member that has left, up to the generation of this record. Nothing more is sent to it

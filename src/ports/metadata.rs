@@ -32,6 +32,8 @@ pub struct NodeMetadata {
     pub cluster: String,
     /// The other members it knew, including those that have left.
     pub members: Vec<Member>,
+    /// Those of them that are [about to replace](crate::domain::MemberView::replacements) another one.
+    pub replacements: Vec<NodeId>,
 }
 
 /// The metadata could not be read or written. The saved metadata is unchanged.

@@ -1,13 +1,12 @@
 //! `Swim`: drives the protocol.
 //!
 //! One task owns the protocol's state. Incoming packets wait in a bounded queue, which may drop them. What the node
-//! asks for, such as whom to watch, is kept separately, since the node does not ask again. Timers wait in a heap.
+//! asks for, such as whom to watch, is kept separately, since the node does not ask again. Timers are kept in order.
 //! Outgoing packets go to the transport, which may drop them too. After each step, the members' states are compared
 //! with those before it, and the differences are reported. This is necessary because the protocol itself does not
 //! report suspicion.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,9 +94,10 @@ impl Swim {
             protocol: Foca::new(me, config(), random, PostcardCodec),
             effects: AccumulatingRuntime::new(),
             cluster,
-            timers: BinaryHeap::new(),
+            timers: BTreeMap::new(),
             timer_count: 0,
             watched: BTreeMap::new(),
+            unconfirmed: BTreeMap::new(),
             suspects: Vec::new(),
             gone: BTreeMap::new(),
             reported: BTreeMap::new(),
@@ -156,42 +156,18 @@ fn config() -> Config {
     }
 }
 
-/// A timer. The earliest comes first. Timers with the same time keep their order.
-struct Due {
-    at: Instant,
-    count: u64,
-    timer: Timer<SwimIdentity>,
-}
-
-impl PartialEq for Due {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Due {}
-
-impl PartialOrd for Due {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Due {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.count).cmp(&(other.at, other.count))
-    }
-}
-
 /// The state of the task.
 struct Driver {
     protocol: Protocol,
     effects: AccumulatingRuntime<SwimIdentity>,
     cluster: u64,
-    timers: BinaryHeap<Reverse<Due>>,
+    /// By their time, and then in the order in which they were set.
+    timers: BTreeMap<(Instant, u64), Timer<SwimIdentity>>,
     timer_count: u64,
     /// All members to watch. Each one gets announcements until it responds, and all of them do if no member is up.
     watched: BTreeMap<NodeId, Member>,
+    /// Watched members that the node may believe to be up although they have not responded here, and since when.
+    unconfirmed: BTreeMap<NodeId, Instant>,
     /// The suspected members, and since when.
     suspects: Vec<(foca::Member<SwimIdentity>, Instant)>,
     /// Members that have left, with their last generation. The protocol remembers them for a day and keeps sending
@@ -207,27 +183,28 @@ impl Driver {
     async fn run(mut self, mut packets: mpsc::Receiver<Vec<u8>>, orders: &DetectorCommands) {
         let mut announce = tokio::time::interval(ANNOUNCE_TO_DOWN_INTERVAL);
         loop {
-            let due = self.timers.peek().map(|Reverse(due)| due.at);
+            let due = self.timers.keys().next().map(|(at, _)| *at);
             tokio::select! {
-                // The order matters: a flood of packets must not delay timers.
-                biased;
-                () = orders.given.notified() => {
-                    let orders = orders.take();
-                    if orders.leave {
-                        return self.leave();
-                    }
-                    self.obey(orders);
-                }
-                () = sleep_until(due) => self.fire(),
-                _ = announce.tick() => {
-                    self.announce_to_unseen();
-                    self.judge_suspects();
-                }
-                packet = packets.recv() => match packet {
-                    None => return,
-                    Some(packet) => self.receive(&packet),
-                },
-            }
+                            // The order matters: a flood of packets must not delay timers.
+                            biased;
+                            () = orders.given.notified() => {
+                                let orders = orders.take();
+                                if orders.leave {
+                                    return self.leave();
+                                }
+                                self.obey(orders);
+                            }
+                            () = sleep_until(due) => self.fire(),
+                            _ = announce.tick() => {
+                                self.announce_to_unseen();
+                                self.judge_suspects();
+            self.judge_unconfirmed();
+                            }
+                            packet = packets.recv() => match packet {
+                                None => return,
+                                Some(packet) => self.receive(&packet),
+                            },
+                        }
             self.act();
             self.report();
         }
@@ -245,6 +222,7 @@ impl Driver {
                 Watch::Begin => {
                     self.gone.remove(&member.id);
                     self.announce_to(SwimIdentity::of(&member, self.cluster));
+                    self.unconfirmed.insert(member.id, Instant::now());
                     self.watched.insert(member.id, member);
                 }
                 Watch::End => {
@@ -268,11 +246,10 @@ impl Driver {
     }
 
     fn fire(&mut self) {
-        while let Some(Reverse(due)) = self.timers.peek()
-            && due.at <= Instant::now()
+        while let Some(due) = self.timers.first_entry()
+            && due.key().0 <= Instant::now()
         {
-            let Some(Reverse(due)) = self.timers.pop() else { return };
-            if let Err(error) = self.protocol.handle_timer(due.timer, &mut self.effects) {
+            if let Err(error) = self.protocol.handle_timer(due.remove(), &mut self.effects) {
                 tracing::debug!(%error, "failure detector ignored a timer");
             }
         }
@@ -282,11 +259,35 @@ impl Driver {
     /// but only while another member is up. So a node that was cut off from all members has to announce itself again.
     fn announce_to_unseen(&mut self) {
         let alone = self.protocol.num_members() == 0;
-        let seen = |id| self.reported.contains_key(id);
-        let missing = self.watched.iter().filter(|(id, _)| alone || !seen(id));
-        let missing: Vec<_> = missing.map(|(_, m)| SwimIdentity::of(m, self.cluster)).collect();
+        let missing = self.watched.values().filter(|m| alone || self.state_of(m).is_none());
+        let missing: Vec<_> = missing.map(|m| SwimIdentity::of(m, self.cluster)).collect();
         for identity in missing {
             self.announce_to(identity);
+        }
+    }
+
+    /// What the protocol knows of a member in this generation or a later one.
+    fn state_of(&self, member: &Member) -> Option<State> {
+        let is_it = |id: &SwimIdentity| {
+            (id.cluster(), id.node()) == (self.cluster, member.id)
+                && id.generation >= member.generation
+        };
+        self.protocol.iter_membership_state().find(|m| is_it(m.id())).map(foca::Member::state)
+    }
+
+    /// Reports members down that have not responded since they are watched. The protocol probes only those that it
+    /// believes to be up. So it does not notice a member that calls the node and then dies before its first packet.
+    fn judge_unconfirmed(&mut self) {
+        for (id, since) in std::mem::take(&mut self.unconfirmed) {
+            let Some(member) = self.watched.get(&id) else { continue };
+            if self.state_of(member).is_some_and(|state| state != State::Down) {
+                continue;
+            }
+            let (generation, grpc_addr) = (member.generation, member.grpc_addr.clone());
+            let down = LivenessChange { id, generation, grpc_addr, liveness: Liveness::Down };
+            if since.elapsed() < SUSPECT_AT_MOST || self.reports.try_send(down).is_err() {
+                self.unconfirmed.insert(id, since);
+            }
         }
     }
 
@@ -320,8 +321,7 @@ impl Driver {
         }
         while let Some((after, timer)) = self.effects.to_schedule() {
             self.timer_count += 1;
-            let due = Due { at: Instant::now() + after, count: self.timer_count, timer };
-            self.timers.push(Reverse(due));
+            self.timers.insert((Instant::now() + after, self.timer_count), timer);
         }
         // Notifications are not used, because states are compared after every step.
         while self.effects.to_notify().is_some() {}
@@ -519,6 +519,21 @@ mod tests {
         reborn.watch(&member(1, 1));
         expect(&swims[0], 3, 2, Liveness::Alive).await;
         expect(&swims[1], 3, 2, Liveness::Alive).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_dies_before_its_first_packet_is_down() {
+        let ether = Ether::default();
+        let swims = three(&ether).await;
+        ether.unplug(&member(3, 1));
+        expect(&swims[0], 3, 1, Liveness::Down).await;
+        // One that was down, one that has restarted, and a new one.
+        for (id, generation) in [(3, 1), (3, 2), (4, 1)] {
+            swims[0].watch(&member(id, generation));
+            expect(&swims[0], id, generation, Liveness::Down).await;
+        }
+        let _only_slow = ether.join(&member(3, 2), "lally");
+        expect(&swims[0], 3, 2, Liveness::Alive).await;
     }
 
     #[tokio::test(start_paused = true)]

@@ -303,6 +303,10 @@ impl Announcer {
             self.disconnect(&member);
         }
         if let Some(id) = taken.returned {
+            // It counts as up now. The detector has to say so again if it is not.
+            if let Some(member) = self.members.view().get(id).filter(|m| m.phase != Phase::Left) {
+                self.detector.watch(member);
+            }
             self.anti_entropy.request(id);
             self.handoff.wake();
         }

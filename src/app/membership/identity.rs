@@ -34,6 +34,7 @@ impl Identity {
             phase: Phase::Joining,
             cluster: cluster.to_owned(),
             members: Vec::new(),
+            replacements: Vec::new(),
         });
         Ok(Self { metadata, last_phase })
     }
@@ -114,6 +115,7 @@ mod tests {
             phase: Phase::Joined,
             cluster: cluster.into(),
             members: Vec::new(),
+            replacements: Vec::new(),
         };
         let mut metadata = MockMetadataStore::new();
         metadata.expect_load().returning(move || Ok(Some(last.clone())));

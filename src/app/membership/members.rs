@@ -57,11 +57,12 @@ impl Members {
     pub(crate) fn new(
         cluster: &str,
         me: Member,
-        remembered: Vec<Member>,
+        remembered: &NodeMetadata,
         start: Start,
         horizon: Arc<Horizon>,
     ) -> Self {
-        let view = MemberView::restored(me, remembered);
+        let mut view = MemberView::restored(me, remembered.members.clone());
+        view.restore_replacements(&remembered.replacements);
         let mut completeness = Completeness::default();
         completeness.update(&view);
         Self {
@@ -375,6 +376,7 @@ impl Members {
                 .to_remember()
                 .map(|member| completeness.to_remember(member, &view))
                 .collect(),
+            replacements: view.replacements(),
         }
     }
 

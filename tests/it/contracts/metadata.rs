@@ -207,6 +207,7 @@ fn metadata(generation: u64) -> NodeMetadata {
         phase: Phase::Joined,
         cluster: format!("lally-{generation}"),
         members: members(generation).into(),
+        replacements: vec![NodeId::new(generation)],
     }
 }
 

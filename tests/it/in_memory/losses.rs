@@ -47,6 +47,27 @@ async fn a_founder_that_lost_its_disk_joins_the_cluster_it_founded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_member_that_lost_its_disk_is_replaced_though_all_restart_before_it_is_found_down() {
+    let network = MemoryNetwork::new();
+    let (disks, [one, two, three]) = three(&network).await;
+    let old = three.client().cluster().node.member;
+    three.crash(&network);
+    let new = disks[2].replaced_by(4).start(&network, &[&disks[0]]).await;
+    new.ready().await;
+    tokio::time::sleep(LONG).await;
+    assert_eq!(one.states(), [MemberState::Alive; 3]);
+    one.crash(&network);
+    two.crash(&network);
+    let nodes = [disks[0].start(&network, &[]).await, disks[1].start(&network, &[]).await, new];
+    nodes[0].detector.report(&old, Liveness::Down);
+    for node in &nodes {
+        eventually("the old member has left", || node.states().contains(&MemberState::Left)).await;
+    }
+    let answer = nodes[0].add("k", "v", "all").await.unwrap();
+    assert_eq!((answer.verdict, answer.required), (Verdict::Success, 3));
+}
+
+#[tokio::test(start_paused = true)]
 async fn of_two_founders_that_meet_one_joins_the_other_and_both_keep_their_data() {
     let network = MemoryNetwork::new();
     let (first, second) = (Disk::new(1), Disk::new(2));

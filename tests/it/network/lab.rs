@@ -4,14 +4,16 @@
 //! Every node knows its neighbours by fixed entries instead of ARP. So packets in one direction
 //! between two nodes are dropped, silently as by an unplugged switch, by an entry with a hardware
 //! address that nobody has. That needs nothing of the kernel but namespaces, veth and bridge: no
-//! packet filter, no traffic control. Names carry the process id and addresses are taken from a
-//! range for measurements (RFC 2544), so labs of several processes do not meet.
+//! packet filter, no traffic control. Names carry the process id and a number, and addresses are taken
+//! from a range for measurements (RFC 2544), so labs do not meet.
 
 use std::fs;
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
+
+use parking_lot::Mutex;
 
 use super::super::process::node::{Node, Setup};
 use super::super::process::system_clock;
@@ -27,6 +29,9 @@ const PREFIX: u32 = 29;
 /// The hardware address of nobody.
 const NOBODY: &str = "02:4c:00:00:de:ad";
 
+/// How many labs this process has built.
+static BUILT: Mutex<u32> = Mutex::new(0);
+
 /// The network, until dropped.
 pub struct Lab {
     name: String,
@@ -41,13 +46,16 @@ impl Lab {
         if owner != 0 {
             return Err("not permitted to anyone but root".into());
         }
+        // Held until this lab has its addresses. The kernel removes the devices of an earlier lab some time after its end.
+        let mut built = BUILT.lock();
+        *built += 1;
         let process = std::process::id();
         let taken = ip(&["-o", "-4", "address"])?;
         let base = (0..PARTS)
             .map(|i| RANGE + (process.wrapping_add(i) % PARTS) * 8)
             .find(|base| !taken.contains(&format!(" {}/", Ipv4Addr::from(base + 6))))
             .ok_or("no addresses left")?;
-        let mut lab = Self { name: format!("lally{process}"), base, made: Vec::new() };
+        let mut lab = Self { name: format!("lally{process}-{built}"), base, made: Vec::new() };
         lab.lay_cables()?;
         Ok(lab)
     }
@@ -75,7 +83,7 @@ impl Lab {
             batch(&namespace, &inside)?;
         }
         // The name of a device has at most 15 bytes; it goes with its other end, the hub's.
-        let clients = format!("l{}c", std::process::id());
+        let clients = self.name.replace("lally", "l");
         ip(&["link", "add", &clients, "type", "veth", "peer", "name", "clients", "netns", &hub])?;
         batch(&hub, &["link set clients master hub up"])?;
         let address = format!("{}/{PREFIX}", Ipv4Addr::from(self.base + 6));
