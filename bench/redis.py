@@ -8,7 +8,9 @@ in turn. The figure is the median of the ratios within the rounds. GET and SET c
 request, which is steady even on a busy machine. The p99 latency is not: measure it on an idle one.
 
 Needs redis-server and redis-benchmark, and valkey-benchmark 9 or later for the latency at a fixed rate. conda-forge
-has it in the package valkey-server. To profile Lally with perf, keep it under load for a while:
+has it in the package valkey-server. With --memtier, memtier_benchmark makes all the load instead.
+
+To profile Lally with perf, keep it under load for a while:
 
     bench/redis.py --profile-only GET --pipeline 16 --slice 30
 """
@@ -16,7 +18,7 @@ has it in the package valkey-server. To profile Lally with perf, keep it under l
 import argparse
 import csv
 import datetime
-import gc
+import json
 import os
 import pathlib
 import re
@@ -25,6 +27,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 
 sys.dont_write_bytecode = True  # No __pycache__ beside the scripts.
@@ -145,10 +148,34 @@ class FixedRate(speed.Work):
         return {"us": cpu / requests * 1e6, "per_second": float(found["rps"]), "p99_ms": float(found["p99_latency_ms"])}
 
 
+class Memtier(speed.Work):
+    """Either kind of load, from memtier_benchmark. It keeps a fixed rate by sending in bursts, 50 times a second."""
+
+    def __init__(self, server, command=None, pipeline=1, rate=None):
+        self.server, self.slices = server, []
+        self.options = ["--ratio", {"SET": "1:0", "GET": "0:1", None: "1:1"}[command], "--pipeline", str(pipeline)]
+        if rate:
+            self.options += ["--rate-limiting", str(int(rate / CONNECTIONS))]
+
+    def run(self, seconds):
+        argv = ["memtier_benchmark", "-s", "127.0.0.1", "-p", str(self.server.port), "-t", "1", "-c", str(CONNECTIONS)]
+        # It does not pad numbers, so it gets the keys whose numbers have four digits.
+        argv += ["--key-prefix", "key:00000000", "--key-minimum", "1000", "--key-maximum", "9999"]
+        argv += ["--distinct-client-seed", "-d", str(len(VALUE)), "--test-time", str(max(1, round(seconds)))]
+        with tempfile.NamedTemporaryFile("r") as out:
+            before = cpu_seconds(self.server)
+            subprocess.run([*argv, *self.options, "--json-out-file", out.name], capture_output=True, check=True)
+            cpu = cpu_seconds(self.server) - before
+            found = json.load(out)["ALL STATS"]["Totals"]
+        p99_ms = found["Percentile Latencies"]["p99.00"]
+        return {"us": cpu / found["Count"] * 1e6, "per_second": found["Ops/sec"], "p99_ms": p99_ms}
+
+
 class Run(speed.Run):
     """One run of everything: rows of the table, and the raw figures."""
 
     def everything(self):
+        full_load, fixed_rate = (Memtier, Memtier) if self.arguments.memtier else (FullLoad, FixedRate)
         with self.lab() as lab:
             servers = [start_lally(lab), lab.redis()]
             for server in servers:
@@ -156,11 +183,11 @@ class Run(speed.Run):
             for row in self.arguments.rows:
                 if row.startswith(("GET", "SET")):
                     pipeline = 16 if row.endswith("pipeline of 16") else 1
-                    works = [FullLoad(server, row[:3], pipeline) for server in servers]
+                    works = [full_load(server, row[:3], pipeline) for server in servers]
                     self.compare(row, works, "us")
                 elif row.startswith("p99"):
-                    rate = self.maximum_rate(servers) / 2
-                    works = [FixedRate(server, rate) for server in servers]
+                    rate = self.maximum_rate(servers, full_load) / 2
+                    works = [fixed_rate(server, rate=rate) for server in servers]
                     # On a busy machine, it differs from one second to the next.
                     self.compare(row, works, "p99_ms", 5 * self.arguments.rounds)
         # Servers that hold nothing yet.
@@ -188,9 +215,9 @@ class Run(speed.Run):
             self.row(row, ours / theirs)
             self.tell(row, f"{ours / 1e6:.0f} MB", f"{theirs / 1e6:.0f} MB")
 
-    def maximum_rate(self, servers):
+    def maximum_rate(self, servers, full_load):
         """Of the slower server, with the slower command."""
-        works = [FullLoad(server, command) for server in servers for command in ("GET", "SET")]
+        works = [full_load(server, command) for server in servers for command in ("GET", "SET")]
         return min(work.run(self.arguments.slice)["per_second"] for work in works)
 
     def tell(self, row, ours, theirs):
@@ -234,9 +261,8 @@ def report(runs, arguments):
         lines.append(f"| {row} | {' | '.join(cells)} |")
     lines += ["", "The last run: CPU time per request, requests per second, and p99 latency.", "",
               "| | Lally | redis-server |", "|---|---|---|", *(f"| {' | '.join(cells)} |" for cells in runs[-1].told)]
-    if any(row.startswith("p99") for row in arguments.rows):
-        lines += ["", "`valkey-benchmark` makes the load at a fixed rate. `redis-benchmark` cannot, and there is no package of "
-                  "`memtier_benchmark`."]
+    load = "`memtier_benchmark`" if arguments.memtier else "`redis-benchmark`, and at a fixed rate from `valkey-benchmark`"
+    lines += ["", f"The load comes from {load}."]
     return "\n".join(lines) + "\n"
 
 
@@ -248,6 +274,7 @@ def main():
     parser.add_argument("--only", nargs="+", default=[""], metavar="PART", help="only rows whose name contains this")
     parser.add_argument("--lally", type=pathlib.Path, default=speed.ROOT / "target/dist/lally")
     parser.add_argument("--node-option", action="append", default=[], help="an argument for Lally")
+    parser.add_argument("--memtier", action="store_true", help="make the load with memtier_benchmark")
     parser.add_argument("--contender", help="replaces Lally, for example 'redis-server --port {port}'")
     parser.add_argument("--profile-only", choices=["GET", "SET"], help="only keep Lally under load, for one slice")
     parser.add_argument("--pipeline", type=int, default=1, help="with --profile-only")
@@ -257,10 +284,10 @@ def main():
     arguments.rows = [row for row in BOUNDS if any(part.lower() in row.lower() for part in arguments.only)]
     if not arguments.rows:
         parser.error(f"no row contains {' or '.join(arguments.only)}. The rows: {'; '.join(BOUNDS)}")
-    for program in ("redis-server", "redis-benchmark"):
+    tools = ["redis-benchmark", *("valkey-benchmark" for row in arguments.rows if row.startswith("p99"))]
+    for program in ["redis-server", *(["memtier_benchmark"] if arguments.memtier else tools)]:
         if not shutil.which(program):
             sys.exit(f"{program} is not installed")
-    gc.disable()  # Its pauses would count as latency.
     if arguments.profile_only:
         return Run(arguments).profile()
     runs = []
