@@ -26,6 +26,11 @@ pub struct HomeCall {
     pub is_last_resort: bool,
 }
 
+impl HomeCall {
+    /// The maximum length of a call and of its answer: the largest value that can be configured, and what goes with it.
+    pub const MAX_BYTES: usize = (16 << 20) + (256 << 10);
+}
+
 /// What the home node does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HomeAction {
@@ -103,6 +108,17 @@ pub struct HomeAnswer {
     pub written: Vec<KeyedEntry>,
 }
 
+impl HomeAnswer {
+    /// How many bytes its reply, value and entries take in a message, at most.
+    pub fn max_bytes(&self) -> usize {
+        /// The version, expiry, kind and lengths of an entry.
+        const FRAMING_BYTES: usize = 64;
+        let value = self.answer.value.as_ref().map_or(0, |value| value.as_bytes().len());
+        let written = self.written.iter().map(|write| write.payload_bytes() + FRAMING_BYTES);
+        self.reply.len() + value + written.sum::<usize>()
+    }
+}
+
 /// The state of the data does not allow the operation. Nothing was done. Retrying does not help.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -123,15 +139,19 @@ pub enum Refusal {
     /// The key has as many members as allowed.
     #[error("the key has as many members as a key may have; spread them over several keys")]
     TooManyMembers,
+    /// The call or its reply is longer than [`HomeCall::MAX_BYTES`].
+    #[error("the request or its reply has more than 16 MiB; nothing was changed; do less at once")]
+    TooLong,
 }
 
 impl Refusal {
     /// All of them, in the order of their numbers in messages, from 1.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::WrongType,
         Self::NotANumber,
         Self::OutOfRange,
         Self::ConditionFailed,
         Self::TooManyMembers,
+        Self::TooLong,
     ];
 }

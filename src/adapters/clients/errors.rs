@@ -114,7 +114,7 @@ impl From<ClientError> for ApiError {
                 Refusal::WrongType => Code::WrongType,
                 Refusal::NotANumber | Refusal::OutOfRange => Code::NotANumber,
                 Refusal::ConditionFailed => Code::ConditionFailed,
-                Refusal::TooManyMembers => Code::TooLarge,
+                Refusal::TooManyMembers | Refusal::TooLong => Code::TooLarge,
             },
         };
         Self::new(code, error.to_string())

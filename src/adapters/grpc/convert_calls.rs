@@ -258,7 +258,7 @@ mod tests {
             let call = wire::Call { key, action, ..wire::Call::default() };
             assert!(call_from_wire(call).is_err());
         }
-        let unknown = wire::Called { refused: 6, ..wire::Called::default() };
+        let unknown = wire::Called { refused: 7, ..wire::Called::default() };
         assert!(answer_from_wire(wire::reply::Kind::Called(unknown)).is_err());
     }
 }

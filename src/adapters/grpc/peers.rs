@@ -215,6 +215,10 @@ impl PeerTransport for GrpcPeers {
     ) -> Result<Result<HomeAnswer, Refusal>, PeerError> {
         let _call = self.begin()?;
         let request = request::Kind::Call(call_to_wire(&call));
+        if request.encoded_len() > HomeCall::MAX_BYTES {
+            // The peer would close the stream, with the calls of all other clients.
+            return Ok(Err(Refusal::TooLong));
+        }
         let links = self.links(peer)?;
         let link = &links.calls;
         link.counted(link.call(request, options).await.and_then(answer_from_wire))

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::ports::LogError;
+
 /// Counts the entries of other nodes that had no space on the disk.
 #[derive(Debug, Default)]
 pub(crate) struct MissedEntries {
@@ -11,8 +13,11 @@ pub(crate) struct MissedEntries {
 }
 
 impl MissedEntries {
-    pub(crate) fn note(&self) {
-        self.missed.fetch_add(1, Ordering::Relaxed);
+    /// The log has refused an entry that other nodes may have.
+    pub(crate) fn note(&self, error: &LogError) {
+        if *error == LogError::DiskFull {
+            self.missed.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn count(&self) -> u64 {

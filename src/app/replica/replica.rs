@@ -131,7 +131,10 @@ impl Replica {
         if let Some(reply) = self.check_write(&write, ApplyMode::Entering(origin))? {
             return Ok(reply);
         }
-        self.log.append(&[LogRecord::Write(write.clone())]).await?;
+        if let Err(error) = self.log.append(&[LogRecord::Write(write.clone())]).await {
+            self.missed.note(&error);
+            return Err(error.into());
+        }
         Ok(self.settle(write, origin))
     }
 
@@ -207,8 +210,8 @@ impl Replica {
                 *reply = match logged {
                     Ok(()) => Ok(self.settle(write, origin)),
                     Err(error) => {
-                        if *error == LogError::DiskFull && way != ApplyMode::Together {
-                            self.missed.note();
+                        if way != ApplyMode::Together {
+                            self.missed.note(error);
                         }
                         Err(error.clone().into())
                     }

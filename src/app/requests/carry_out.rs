@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::domain::{Content, Key, KeyType, KeyedEntry, Timestamp, Value};
 use crate::ports::{
-    ApplyError, ClientError, ExpiryCondition, HomeAction, LogError, Refusal, Transaction,
+    ApplyError, ClientError, ExpiryCondition, HomeAction, HomeCall, LogError, Refusal, Transaction,
     WriteCondition, WriteReply,
 };
 
@@ -125,6 +125,9 @@ impl HomeCalls {
         let deadlines = calls.iter().map(|call| call.deadline);
         let deadline = deadlines.max().unwrap_or_else(Instant::now);
         let counting_since = self.counting_since(deadline).await?;
+        // In a cluster, a reply may have to go to another node.
+        let is_alone = self.members.view().peers().next().is_none();
+        let max_reply_bytes = if is_alone { usize::MAX } else { HomeCall::MAX_BYTES };
         let results = loop {
             self.hlc.prepare_before(deadline).await.map_err(|error| ClientError::from(&error))?;
             let limits = self.live.limits();
@@ -132,7 +135,7 @@ impl HomeCalls {
             let results: Vec<_> = calls
                 .iter()
                 .map(|call| {
-                    let outcome = run(&call.work, &mut data);
+                    let outcome = run(&call.work, &mut data, max_reply_bytes);
                     let effects = data.end_call();
                     outcome.map(|outcome| (outcome, effects))
                 })
@@ -211,9 +214,23 @@ impl HomeCalls {
 }
 
 /// Carries out one call.
-fn run(work: &Work, data: &mut StoreTransaction<'_>) -> Result<Outcome, ClientError> {
+fn run(
+    work: &Work,
+    data: &mut StoreTransaction<'_>,
+    max_reply_bytes: usize,
+) -> Result<Outcome, ClientError> {
     match work {
-        Work::Program(program) => Ok(Outcome { reply: program.run(data), ..Outcome::default() }),
+        Work::Program(program) => {
+            data.begin();
+            let reply = program.run(data);
+            let fits = reply.len() <= max_reply_bytes;
+            data.end(fits);
+            if fits {
+                Ok(Outcome { reply, ..Outcome::default() })
+            } else {
+                Err(Refusal::TooLong.into())
+            }
+        }
         Work::Again(entries) => {
             data.write_again(entries);
             Ok(Outcome::default())

@@ -21,14 +21,14 @@ use crate::app::membership::members::Members;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::tasks::Tasks;
-use crate::domain::{Key, NodeId, QuorumSpec, ReadTarget, TraceContext, Value, home_nodes};
+use crate::domain::{Key, NodeId, QuorumSpec, TraceContext, Value, home_nodes};
 use crate::ports::{
     Answer, ClientError, HomeAction, HomeAnswer, HomeCall, Origin, Peer, PeerCall, PeerError,
-    PeerTransport, Program, Programs, Refusal, SeenEntries, Verdict, WaitTimes, WriteCondition,
+    PeerTransport, Programs, Refusal, SeenEntries, Verdict, WaitTimes,
 };
 
 use super::carry_out::Turn;
-use super::read::{ReadResult, Reader};
+use super::read::Reader;
 use super::turns::{Turns, Waiting, Work};
 use super::write::Writer;
 
@@ -36,9 +36,6 @@ pub(crate) type HomeResult = Result<HomeAnswer, ClientError>;
 
 /// The maximum number of attempts for an increment, if other replicas hold a newer value of the key.
 const MAX_ATTEMPTS: usize = 3;
-
-/// How many members are read at a time.
-const PAGE: usize = 10_000;
 
 pub(crate) struct HomeCalls {
     pub(crate) members: Arc<Members>,
@@ -53,15 +50,6 @@ pub(crate) struct HomeCalls {
     pub(crate) programs: OnceLock<Arc<dyn Programs>>,
     pub(crate) tasks: Tasks,
     pub(crate) turns: Arc<Turns>,
-}
-
-/// Which members of a key are fetched from other replicas.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FetchedMembers {
-    None,
-    /// As many as it takes to see whether there are any.
-    Any,
-    All,
 }
 
 /// What came of asking one node to carry out a call.
@@ -215,7 +203,17 @@ impl HomeCalls {
                 self.catch_up(&key, from, deadline, trace).await;
             }
         }
-        self.carry_out(work, call.quorum, deadline, trace).await
+        let mut done = self.carry_out(work, call.quorum, deadline, trace).await?;
+        if done.max_bytes() > HomeCall::MAX_BYTES {
+            // The entries go ahead of the answer, which must still arrive in time. Replication brings them anyway.
+            let written = std::mem::take(&mut done.written);
+            let timeout = deadline.saturating_duration_since(Instant::now()) / 2;
+            if let Some(peer) = from.and_then(|from| self.members.view().get(from).map(Peer::from))
+            {
+                self.transport.push(&peer, written, timeout).await.ok();
+            }
+        }
+        Ok(done)
     }
 
     /// Carries out a call on this node, whoever the home node is. Dropping the future does not stop a call that has begun.
@@ -226,6 +224,14 @@ impl HomeCalls {
         deadline: Instant,
         trace: Option<TraceContext>,
     ) -> HomeResult {
+        if let Work::Program(program) = &work {
+            let read_quorum = self.live.limits().read_quorum;
+            if self.fetch_all(program.as_ref(), read_quorum, deadline, trace).await
+                != Verdict::Success
+            {
+                return Ok(unknown());
+            }
+        }
         let (quorum, read) = self.prepare(&work, quorum, deadline, trace).await;
         for _ in 0..MAX_ATTEMPTS {
             let (reply, answered) = oneshot::channel();
@@ -270,90 +276,6 @@ impl HomeCalls {
             return Ok(HomeAnswer { answer, reply: outcome.reply.into(), written });
         }
         Ok(unknown())
-    }
-
-    /// Conditions are checked on what a quorum holds. Returns the quorum for what is written, and how the read went.
-    async fn prepare(
-        &self,
-        work: &Work,
-        quorum: QuorumSpec,
-        deadline: Instant,
-        trace: Option<TraceContext>,
-    ) -> (QuorumSpec, Option<ReadResult>) {
-        let among = self.members.view().size();
-        match work {
-            Work::Action(key, HomeAction::Write(_, condition)) => {
-                let majority = QuorumSpec::Majority;
-                let is_majority = quorum.among(among).get() >= majority.among(among).get();
-                let quorum = if is_majority { quorum } else { majority };
-                let is_about_all = *condition == WriteCondition::Absent && !key.is_part();
-                let members = if is_about_all { FetchedMembers::Any } else { FetchedMembers::None };
-                (quorum, Some(self.fetch((key, members), quorum, deadline, trace).await))
-            }
-            Work::Action(key, HomeAction::Expire(..)) => {
-                let read = self.fetch((key, FetchedMembers::Any), quorum, deadline, trace).await;
-                (quorum, Some(read))
-            }
-            Work::Program(program) => {
-                let read_quorum = self.live.limits().read_quorum;
-                if read_quorum != QuorumSpec::ONE {
-                    self.fetch_all(program.as_ref(), read_quorum, deadline, trace).await;
-                }
-                (quorum, None)
-            }
-            Work::Action(..) | Work::Again(_) => (quorum, None),
-        }
-    }
-
-    /// Gets what the replicas hold of all keys that a program names.
-    pub(crate) async fn fetch_all(
-        &self,
-        program: &dyn Program,
-        quorum: QuorumSpec,
-        deadline: Instant,
-        trace: Option<TraceContext>,
-    ) -> Verdict {
-        let mut verdict = Verdict::Success;
-        for key in program.keys() {
-            let read = self.fetch((&key, FetchedMembers::All), quorum, deadline, trace).await;
-            verdict = verdict.and(read.verdict());
-        }
-        verdict
-    }
-
-    /// Gets what as many replicas as the quorum requires hold of a key.
-    async fn fetch(
-        &self,
-        (key, members): (&Key, FetchedMembers),
-        quorum: QuorumSpec,
-        deadline: Instant,
-        trace: Option<TraceContext>,
-    ) -> ReadResult {
-        let mut target = ReadTarget::from(key.clone());
-        let (state, read) = self.reader.newest(&target, quorum, deadline, trace).await;
-        if quorum == QuorumSpec::ONE {
-            // That was this node alone.
-            return read;
-        }
-        let whole = key.whole();
-        self.replica.apply(state.into_keyed(&whole).collect(), Origin::Repair).await;
-        let limit = match members {
-            FetchedMembers::None => return read,
-            FetchedMembers::Any => 1,
-            FetchedMembers::All => PAGE,
-        };
-        let mut after = None;
-        loop {
-            target = ReadTarget::Members { key: whole.clone(), after, limit };
-            let (page, _) = self.reader.newest(&target, quorum, deadline, trace).await;
-            after = page.through.clone();
-            let is_enough =
-                members == FetchedMembers::Any && !page.members(self.hlc.now()).is_empty();
-            self.replica.apply(page.into_keyed(&whole).collect(), Origin::Repair).await;
-            if after.is_none() || is_enough {
-                return read;
-            }
-        }
     }
 }
 

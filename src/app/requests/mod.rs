@@ -6,6 +6,7 @@ mod carry_out;
 pub(crate) mod confirmed_read;
 pub(crate) mod copies;
 mod detached;
+mod fetch;
 pub(crate) mod hedge;
 pub(crate) mod home_calls;
 mod messages;

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::domain::{QuorumSpec, Timestamp, TraceContext};
 use crate::ports::{
-    Answer, ClientError, OpKind, Operation, Origin, Program, ProgramAnswer, Verdict, WaitTimes,
+    Answer, ClientError, OpKind, Operation, Origin, Program, ProgramAnswer, WaitTimes,
 };
 
 use super::home_calls::HomeCalls;
@@ -39,10 +39,7 @@ impl HomeCalls {
             }
         }
         let quorum = quorum.unwrap_or(limits.read_quorum);
-        let mut verdict = Verdict::Success;
-        if quorum != QuorumSpec::ONE {
-            verdict = self.fetch_all(program.as_ref(), quorum, deadline, trace).await;
-        }
+        let verdict = self.fetch_all(program.as_ref(), quorum, deadline, trace).await;
         let reply = self.read(program.as_ref()).into();
         if !self.hooks.is_empty() {
             for key in program.keys() {

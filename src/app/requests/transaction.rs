@@ -14,11 +14,11 @@ use crate::app::runtime::settings::RequestLimits;
 use crate::app::runtime::store_scans;
 use crate::domain::{
     Content, Cursor, Entry, Found, Key, KeyHash, KeyPage, KeyState, KeyType, KeyedEntry,
-    MemberOrder, MemberSlice, MemoryLimit, NodeId, Part, ReadTarget, ShareId, Timestamp, Value,
+    MemberOrder, MemberSlice, MemoryLimit, NodeId, ReadTarget, ShareId, Timestamp, Value,
 };
 use crate::ports::{ClientError, Listing, Refusal, Transaction};
 
-use super::undo::UndoPart;
+use super::undo::{UndoPart, not_overwritten};
 
 /// Reads and writes of calls that happen at one moment.
 pub(crate) struct StoreTransaction<'a> {
@@ -36,7 +36,8 @@ pub(crate) struct StoreTransaction<'a> {
     begun: usize,
     /// The memory that it will take.
     pub(super) written_bytes: u64,
-    pub(super) added: Vec<(Key, i64)>,
+    /// What the present call has added to counters, and when.
+    pub(super) added: Vec<(Key, i64, Timestamp)>,
     pub(super) messages: Vec<Bytes>,
     /// How many members the keys have that somebody has counted.
     pub(super) lens: HashMap<Key, usize, RandomState>,
@@ -87,9 +88,8 @@ impl<'a> StoreTransaction<'a> {
     pub(crate) fn end_call(&mut self) -> Effects {
         let written = self.written.get(self.begun..).unwrap_or_default().to_vec();
         self.begun = self.written.len();
-        let (added, messages) =
-            (std::mem::take(&mut self.added), std::mem::take(&mut self.messages));
-        Effects { written, added, messages }
+        let added = not_overwritten(std::mem::take(&mut self.added), &written);
+        Effects { written, added, messages: std::mem::take(&mut self.messages) }
     }
 
     /// What was written into the key that this belongs to.
@@ -122,13 +122,6 @@ impl<'a> StoreTransaction<'a> {
         };
         self.written_bytes += content.memory_bytes(&key) as u64;
         let write = KeyedEntry::new(key, Entry { version, content });
-        if write.key.share().is_none() && write.entry.part() == Part::Own {
-            // It takes the place of what was added before.
-            let covers = |cell: &Key| {
-                *cell == write.key || (!write.key.is_part() && cell.whole() == write.key)
-            };
-            self.added.retain(|(cell, _)| !covers(cell));
-        }
         let (len, part) = (self.written.len(), self.parts.last_mut());
         let is_in_call = self.written.len() > self.begun;
         match self.written.last_mut().filter(|_| is_in_call) {
@@ -251,7 +244,9 @@ impl Transaction for StoreTransaction<'_> {
             });
         }
         let shares = self.view(key);
-        shares.entries().map(|entry| entry.version.timestamp).fold(newest, Timestamp::max)
+        let entries =
+            shares.entries().chain(self.pending(key).into_iter().flat_map(KeyState::entries));
+        entries.map(|entry| entry.version.timestamp).fold(newest, Timestamp::max)
     }
 
     fn members(&mut self, slice: &MemberSlice) -> Vec<(Key, Found)> {
@@ -372,7 +367,7 @@ impl Transaction for StoreTransaction<'_> {
         } else {
             self.lacks_versions = true;
         }
-        self.added.push((cell.clone(), by));
+        self.added.push((cell.clone(), by, self.last_written().unwrap_or(now)));
         Ok(total)
     }
 

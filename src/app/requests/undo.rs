@@ -1,6 +1,8 @@
 //! Undoing a part of a transaction, such as a command that has failed halfway.
 
-use crate::domain::{Key, KeyedEntry};
+use std::collections::BTreeMap;
+
+use crate::domain::{Key, KeyedEntry, Part, Timestamp};
 
 use super::transaction::StoreTransaction;
 
@@ -10,7 +12,7 @@ pub(super) struct UndoPart {
     /// The last entry of then, if it was replaced.
     pub(super) replaced: Option<KeyedEntry>,
     pub(super) written_bytes: u64,
-    pub(super) added: Vec<(Key, i64)>,
+    pub(super) added: usize,
     pub(super) messages: usize,
 }
 
@@ -21,7 +23,7 @@ impl StoreTransaction<'_> {
             written: self.written.len(),
             replaced: None,
             written_bytes: self.written_bytes,
-            added: self.added.clone(),
+            added: self.added.len(),
             messages: self.messages.len(),
         });
     }
@@ -45,7 +47,46 @@ impl StoreTransaction<'_> {
             self.indexed = 0;
             self.lens.clear();
         }
-        (self.written_bytes, self.added) = (part.written_bytes, part.added);
+        self.written_bytes = part.written_bytes;
+        self.added.truncate(part.added);
         self.messages.truncate(part.messages);
+    }
+}
+
+/// The increments of a call, without those that it has undone by writing or removing their counter afterwards.
+pub(super) fn not_overwritten(
+    added: Vec<(Key, i64, Timestamp)>,
+    written: &[KeyedEntry],
+) -> Vec<(Key, i64)> {
+    if added.is_empty() {
+        return Vec::new();
+    }
+    let mut last = BTreeMap::new();
+    for KeyedEntry { key, entry } in written {
+        if key.share().is_none() && entry.part() == Part::Own {
+            last.insert(key, entry.version.timestamp);
+        }
+    }
+    let counts = |(cell, _, at): &(Key, i64, Timestamp)| {
+        last.get(cell).max(last.get(&cell.whole())).is_none_or(|written| written < at)
+    };
+    added.into_iter().filter(counts).map(|(cell, by, _)| (cell, by)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::domain::{Entry, NodeId, Version};
+
+    #[test]
+    fn only_increments_after_the_last_write_of_their_counter_count() {
+        let at = Timestamp::from_nanos;
+        let key = Key::new("k").unwrap();
+        let [a, b] = ["a", "b"].map(|name| key.with_member(name).unwrap());
+        let removal = |key: &Key, time| {
+            KeyedEntry::new(key.clone(), Entry::tombstone(Version::new(at(time), NodeId::new(1))))
+        };
+        let added = vec![(a.clone(), 1, at(1)), (a.clone(), 2, at(3)), (b.clone(), 4, at(4))];
+        assert_eq!(not_overwritten(added, &[removal(&key, 2), removal(&b, 5)]), [(a, 2)]);
     }
 }

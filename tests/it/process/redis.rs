@@ -24,6 +24,11 @@ fn connect(node: &Node) -> Redis {
     Redis::connect(address(node))
 }
 
+/// The home node has the smallest one.
+fn id(node: &Node) -> String {
+    node.cluster()["node"]["id"].as_str().unwrap().to_owned()
+}
+
 fn start() -> Node {
     Setup::new().args(REDIS).start_ready()
 }
@@ -111,6 +116,83 @@ fn optimistic_transactions_lose_no_update_whichever_nodes_are_used() {
     }
 }
 
+/// Transactions of several clients run in one turn, and the fields reach the other nodes in any order.
+#[test]
+fn optimistic_transactions_lose_no_update_of_a_field() {
+    let nodes = ring::start(3, &REDIS);
+    connect(&nodes[0]).call("HSET account balance 0");
+    ring::wait_equal(&nodes);
+    let clients: Vec<_> = nodes.iter().cycle().take(9).collect();
+    at_once(&clients, |mut client| {
+        for _ in 0..20 {
+            client.call("HSET account visited yes");
+            loop {
+                client.call("WATCH account");
+                let Reply::Text(old) = client.call("HGET account balance") else { panic!("gone") };
+                client.call("MULTI");
+                client.call(&format!("HSET account balance {}", old.parse::<u32>().unwrap() + 1));
+                if client.call("EXEC") != Reply::Nothing {
+                    break;
+                }
+            }
+        }
+    });
+    ring::wait_equal(&nodes);
+    assert_eq!(connect(&nodes[0]).call("HGET account balance"), Reply::text("180"));
+}
+
+#[test]
+fn what_does_not_fit_into_a_message_to_the_home_node_or_back_loses_nothing() {
+    let mut nodes = ring::start(2, &[REDIS, ["--request-timeout", "10s"]].concat());
+    nodes.sort_by_key(id);
+    let (mut client, long) = (connect(&nodes[1]), "x".repeat(1_000_000));
+    client.call(&format!("RPUSH jobs{}", format!(" {long}").repeat(20))).refused("ERR the request");
+    for len in 1..=20 {
+        assert_eq!(client.call(&format!("RPUSH jobs {long}")), Reply::Number(len));
+    }
+    client.call("LPOP jobs 20").refused("ERR the request or its reply");
+    // A short command that writes much.
+    assert_eq!(client.call("RENAME jobs taken"), Reply::text("OK"));
+    assert_eq!(client.call("LLEN taken"), Reply::Number(20));
+    // Short commands of many clients. The node finds all of them at once.
+    let mut workers: Vec<_> = (0..20).map(|_| connect(&nodes[1])).collect();
+    for worker in &mut workers {
+        worker.call("PING");
+    }
+    nodes[1].hang();
+    for worker in &mut workers {
+        worker.send(&["LPOP", "taken"]).unwrap();
+    }
+    nodes[1].signal("CONT");
+    assert!(workers.iter_mut().all(|worker| worker.read().unwrap() == Reply::text(&long)));
+}
+
+#[test]
+fn without_the_read_quorum_no_lock_is_granted() {
+    let mut nodes = ring::start(2, &[REDIS, ["--read-quorum", "majority"]].concat());
+    nodes.sort_by_key(id);
+    let mut client = connect(&nodes[0]);
+    assert_eq!(client.call("SET first x NX"), Reply::text("OK"));
+    nodes[1].kill9();
+    client.call("SET second x NX").refused("NOREPLICAS");
+    assert_eq!(nodes[0].client().get_from("second", 1).value(), None);
+}
+
+#[test]
+fn commands_of_the_load_generator_are_in_the_metrics_and_slow_ones_in_the_slow_log() {
+    let node = start();
+    let load = format!("bench --redis {} --warmup 0s --mix add=1 --requests 300", address(&node));
+    let finished = Setup::new().run_command(load.split(' '));
+    assert_eq!(finished.code, Some(0), "{finished:?}");
+    let metrics = node.client().ask("GET", "/metrics").body;
+    let is_count = |line: &str| line.contains(r#"call="add""#) && line.ends_with(" 300");
+    assert!(metrics.lines().any(is_count), "{metrics}");
+    let mut client = connect(&node);
+    let before = client.call("SLOWLOG LEN").number();
+    eval(&mut client, "while true do end").refused("ERR");
+    assert_eq!(client.call("SLOWLOG LEN").number(), before + 1);
+}
+
 #[test]
 fn messages_and_waiting_clients_are_reached_through_other_nodes() {
     let nodes = ring::start(3, &REDIS);
@@ -136,7 +218,6 @@ fn messages_and_waiting_clients_are_reached_through_other_nodes() {
 #[test]
 fn when_the_home_node_dies_the_others_go_on_with_its_data() {
     let mut nodes = ring::start(3, &REDIS);
-    let id = |node: &Node| node.cluster()["node"]["id"].as_str().unwrap().to_owned();
     nodes.sort_by_key(id);
     let mut clients: Vec<_> = nodes[1..].iter().map(connect).collect();
     for client in &mut clients {
@@ -282,6 +363,10 @@ fn what_is_too_long_or_wrong_is_refused_and_harms_nobody() {
     client.call(&format!("SET k {}", "x".repeat(1_001))).refused("ERR ");
     client.call(&format!("APPEND k {}", "x".repeat(1_000))).refused("ERR ");
     client.call("XADD stream * a 1").refused("ERR 'xadd' is not supported: streams");
+    let keys: Vec<_> = (0..10_000).map(|number| number.to_string()).collect();
+    assert_eq!(client.call(&format!("WATCH {}", keys.join(" "))), Reply::text("OK"));
+    assert_eq!(client.call("WATCH 7"), Reply::text("OK"));
+    client.call("WATCH another").refused("ERR a client can watch at most");
     client.call("nothing at all").refused("ERR unknown command 'nothing'");
     assert_eq!(client.call("GET k"), Reply::text("1"));
     for (bytes, error) in [

@@ -12,12 +12,13 @@ use crate::adapters::clients::errors::Code;
 use crate::adapters::resp::protocol::parser::Argument;
 use crate::adapters::resp::protocol::reply::Reply;
 use crate::adapters::resp::server::shared::Shared;
-use crate::domain::{Access, Key, Role, Timestamp};
+use crate::domain::{Access, Key, Role};
 use crate::ports::{Program, Transaction};
 
 use super::command::{Command, Flags};
 use super::context::Context;
 use super::databases;
+use super::watched::{Watched, WatchedKeys};
 
 /// The first byte, so that another form can be told apart.
 const FORM: u8 = 1;
@@ -38,14 +39,6 @@ pub(crate) struct Caller {
     pub(crate) access: Access,
 }
 
-/// A key that must not have changed since the client has read it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Watched {
-    pub(crate) key: Key,
-    /// The newest timestamp in the key, and whether it existed.
-    pub(crate) seen: (Timestamp, bool),
-}
-
 /// Commands, and who has sent them.
 pub(crate) struct Batch {
     pub(crate) server: Arc<Shared>,
@@ -56,7 +49,7 @@ pub(crate) struct Batch {
     /// Each command, with the range of its arguments.
     pub(crate) commands: Vec<(&'static Command, Range<usize>)>,
     /// Set for a transaction.
-    pub(crate) watched: Option<Vec<Watched>>,
+    pub(crate) watched: Option<WatchedKeys>,
 }
 
 impl Batch {
@@ -88,25 +81,18 @@ impl Batch {
         places.iter().map(|place| self.buffer.get(place.clone()).unwrap_or_default())
     }
 
-    /// The first key of the last command that has any.
-    pub(crate) fn last_key(&self) -> Option<Key> {
-        self.commands.iter().rev().find_map(|(command, range)| {
-            let arguments: Vec<&[u8]> = self.arguments_of(range).collect();
-            databases::key(self.caller.db, command.keys.of(&arguments).first()?).ok()
-        })
+    /// The first key of the last wanted command that has any.
+    pub(crate) fn last_key(&self, is_wanted: impl Fn(&Command) -> bool) -> Option<Key> {
+        self.commands.iter().rev().filter(|(command, _)| is_wanted(command)).find_map(
+            |(command, range)| {
+                let arguments: Vec<&[u8]> = self.arguments_of(range).collect();
+                databases::key(self.caller.db, command.keys.of(&arguments).first()?).ok()
+            },
+        )
     }
 
-    /// What a watched key is now.
-    pub(crate) fn state_of(data: &mut dyn Transaction, key: &Key) -> (Timestamp, bool) {
-        (data.changed(key), data.key_type(key).is_some())
-    }
-
-    /// Whether a watched key has changed. A tombstone that was forgotten is no change.
-    fn has_changed(&self, data: &mut dyn Transaction) -> bool {
-        self.watched.iter().flatten().any(|Watched { key, seen: (time, existed) }| {
-            let (now, exists) = Self::state_of(data, key);
-            now > *time || exists != *existed
-        })
+    pub(crate) fn has_scripts(&self) -> bool {
+        self.commands.iter().any(|(command, _)| command.group == "scripting")
     }
 }
 
@@ -121,8 +107,8 @@ impl Program for Batch {
     fn run(&self, data: &mut dyn Transaction) -> Vec<u8> {
         let mut outcomes = Vec::with_capacity(self.commands.len());
         let mut reply = Reply::new(self.caller.is_resp3);
-        if self.watched.is_some() {
-            if self.has_changed(data) {
+        if let Some(watched) = &self.watched {
+            if watched.iter().any(|(key, seen)| seen.has_changed(data, key)) {
                 reply.null_array();
                 reply.bytes.resize(reply.bytes.len() + self.commands.len(), 0);
                 return reply.bytes;
@@ -163,7 +149,7 @@ impl Program for Batch {
     }
 
     fn keys(&self) -> Vec<Key> {
-        let mut keys = Vec::new();
+        let mut keys: Vec<Key> = self.watched.iter().flat_map(WatchedKeys::keys).cloned().collect();
         for (command, range) in &self.commands {
             let arguments: Vec<&[u8]> = self.arguments_of(range).collect();
             let names = command.keys.of(&arguments).into_iter();
@@ -190,10 +176,9 @@ impl Program for Batch {
             None => out.put_u32(0),
             Some(watched) => {
                 out.put_u32(u32::try_from(watched.len() + 1).unwrap_or(u32::MAX));
-                for Watched { key, seen: (time, existed) } in watched {
+                for (key, seen) in watched {
                     text(&mut out, key.stored());
-                    out.put_u64(time.as_nanos());
-                    out.put_u8(u8::from(*existed));
+                    seen.encode(&mut out);
                 }
             }
         }
@@ -237,11 +222,10 @@ pub(crate) fn decode(server: &Arc<Shared>, bytes: &Bytes) -> Option<Batch> {
         Batch::new(Arc::clone(server), Caller { db, is_resp3, is_waiting, access }, bytes.clone());
     let watched = rest.try_get_u32().ok()?;
     if watched > 0 {
-        let mut keys = Vec::new();
+        let mut keys = WatchedKeys::new();
         for _ in 1..watched {
             let key = Key::from_stored(&text(&mut rest)?.0).ok()?;
-            let time = Timestamp::from_nanos(rest.try_get_u64().ok()?);
-            keys.push(Watched { key, seen: (time, rest.try_get_u8().ok()? != 0) });
+            keys.insert(key, Watched::decode(&mut rest)?);
         }
         batch.watched = Some(keys);
     }
@@ -265,6 +249,7 @@ pub(crate) fn code(outcome: u8) -> Option<Code> {
 mod tests {
     use super::super::joint::{self, JointProgram};
     use super::*;
+    use crate::domain::Timestamp;
     use proptest::prelude::{ProptestConfig, any, prop_assert, proptest};
 
     fn batch() -> Batch {
@@ -273,8 +258,8 @@ mod tests {
         let mut batch = Batch::new(Arc::default(), caller, "seta1get".into());
         batch.push(Command::find(b"set").unwrap(), vec![0..3, 3..4, 4..5]);
         batch.push(Command::find(b"get").unwrap(), vec![5..8, 3..4]);
-        let seen = (Timestamp::from_nanos(7), true);
-        batch.watched = Some(vec![Watched { key: Key::new("k").unwrap(), seen }]);
+        let seen = Watched { newest: Timestamp::from_nanos(7), checksum: 9 };
+        batch.watched = Some([(Key::new("k").unwrap(), seen)].into());
         batch
     }
 
@@ -299,7 +284,7 @@ mod tests {
         let received = decode(&server, &sent.encode()).unwrap();
         assert_eq!((&received.caller, &received.watched), (&sent.caller, &sent.watched));
         assert_eq!((received.encode(), received.keys()), (sent.encode(), sent.keys()));
-        assert!(received.writes() && received.keys().len() == 1);
+        assert!(received.writes() && received.keys().len() == 2);
     }
 
     proptest! {

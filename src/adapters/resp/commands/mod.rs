@@ -28,3 +28,4 @@ mod sorted_set_algebra;
 mod sorted_sets;
 mod strings;
 pub(crate) mod table;
+pub(crate) mod watched;

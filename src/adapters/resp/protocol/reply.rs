@@ -62,7 +62,9 @@ impl From<Refusal> for CommandError {
             Refusal::WrongType => Self::WRONG_TYPE,
             Refusal::NotANumber => Self::NOT_AN_INTEGER,
             Refusal::OutOfRange => Self::new("ERR increment or decrement would overflow"),
-            Refusal::ConditionFailed | Refusal::TooManyMembers => format!("ERR {refusal}").into(),
+            Refusal::ConditionFailed | Refusal::TooManyMembers | Refusal::TooLong => {
+                format!("ERR {refusal}").into()
+            }
         }
     }
 }

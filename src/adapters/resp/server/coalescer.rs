@@ -117,7 +117,7 @@ async fn carry_out(api: Arc<dyn ClientApi>, waiting: Vec<Waiting>) {
                 }
                 return;
             }
-            Err(ClientError::DiskFull | ClientError::Vetoed { .. }) => {
+            Err(ClientError::DiskFull | ClientError::Vetoed { .. } | ClientError::Refused(_)) => {
                 // Nothing was carried out, and the reason may concern only one of them.
                 let each = waiting.into_iter().map(|(batch, waiting)| async {
                     waiting.send(run(batch).await).ok();

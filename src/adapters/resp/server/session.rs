@@ -14,10 +14,11 @@ use crate::adapters::clients::admission::RequestSlots;
 use crate::adapters::clients::metrics::{ClientCall, Metrics, Outcome};
 use crate::adapters::clients::options::LiveOptions;
 use crate::adapters::clients::slow_log::RequestDetails;
-use crate::adapters::resp::commands::batch::{Batch, Caller, Watched, code, split_outcomes};
+use crate::adapters::resp::commands::batch::{Batch, Caller, code, split_outcomes};
 use crate::adapters::resp::commands::command::{Command, Flags, Run, SessionCall};
 use crate::adapters::resp::commands::context::{check_access, check_arity, refused};
 use crate::adapters::resp::commands::databases;
+use crate::adapters::resp::commands::watched::WatchedKeys;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::domain::{Access, Key};
 use crate::ports::{ClientApi, Program, ProgramAnswer, RequestOptions, Verdict};
@@ -81,7 +82,7 @@ pub(crate) struct Session {
     pub(crate) reply: Reply,
     pub(crate) reply_mode: ReplyMode,
     pub(crate) queued: Option<Queued>,
-    pub(crate) watched: Vec<Watched>,
+    pub(crate) watched: WatchedKeys,
     pub(crate) channels: BTreeSet<Bytes>,
     pub(crate) patterns: BTreeSet<Bytes>,
     pub(crate) inbox: (Mailbox, mpsc::Receiver<Delivery>),
@@ -102,7 +103,7 @@ impl Session {
             reply: Reply::new(false),
             reply_mode: ReplyMode::On,
             queued: None,
-            watched: Vec::new(),
+            watched: WatchedKeys::new(),
             channels: BTreeSet::new(),
             patterns: BTreeSet::new(),
             inbox: Mailbox::new(),
@@ -145,9 +146,8 @@ impl Session {
             batch.commands.iter().map(|(command, _)| *command).collect();
         let is_transaction = batch.watched.is_some();
         let replies = if is_transaction { 1 } else { commands.len() };
-        let written = commands.iter().rposition(|command| command.has(Flags::WRITES));
-        if written.is_some() {
-            self.last_written = batch.last_key();
+        if let Some(key) = batch.last_key(|command| command.has(Flags::WRITES)) {
+            self.last_written = Some(key);
         }
         let batch = Arc::new(batch);
         let result = self.ask(Arc::clone(&batch)).await;
@@ -180,7 +180,7 @@ impl Session {
         let later = rest.as_ref().map_or(0, |rest| rest.commands.len());
         let done = commands.get(..commands.len() - later).unwrap_or_default();
         self.count(done, (&outcomes, is_partial), begun, || RequestDetails {
-            key: batch.last_key(),
+            key: batch.last_key(|_| true),
             ..details
         });
         rest
@@ -191,7 +191,8 @@ impl Session {
         let slots = RequestSlots::new(&metrics.in_flight, options.max_in_flight());
         let _slot =
             slots.take().map_err(|error| CommandError::from(format!("BUSY {}", error.message)))?;
-        match coalescer.as_ref().filter(|_| batch.writes()) {
+        // A script may take all the time that a program has.
+        match coalescer.as_ref().filter(|_| batch.writes() && !batch.has_scripts()) {
             Some(coalescer) => Ok(coalescer.run(batch).await?),
             None => Ok(api.run(batch, RequestOptions::default()).await?),
         }

@@ -9,17 +9,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use crate::adapters::resp::commands::batch::{Batch, Watched};
+use crate::adapters::resp::commands::batch::Batch;
 use crate::adapters::resp::commands::command::SessionCall;
 use crate::adapters::resp::commands::context::{integer, is, positive};
 use crate::adapters::resp::commands::keys::database;
+use crate::adapters::resp::commands::watched::Watched;
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::scripts::engine::REDIS_VERSION;
-use crate::domain::{Key, Timestamp};
+use crate::domain::Key;
 use crate::ports::{CopyState, Program, RequestOptions, Transaction};
 
 use super::messages::{Mailbox, Message};
@@ -29,6 +30,9 @@ type Called = Result<Flow, CommandError>;
 
 /// How often `WAIT` asks the other nodes.
 const ASKED_EVERY: Duration = Duration::from_millis(10);
+
+/// How many keys a client can watch.
+const MAX_WATCHED: usize = 10_000;
 
 impl Session {
     pub(super) async fn call(&mut self, call: SessionCall, a: &[&[u8]]) -> Called {
@@ -252,14 +256,18 @@ impl Session {
             self.reply.error(&CommandError::new("ERR WATCH inside MULTI is not allowed"));
             return Ok(());
         }
-        let keys = a[1..].iter().map(|name| self.key(name)).collect::<Result<Vec<_>, _>>()?;
+        let mut keys = a[1..].iter().map(|name| self.key(name)).collect::<Result<Vec<_>, _>>()?;
+        keys.retain(|key| !self.watched.contains_key(key));
+        if self.watched.len() + keys.len() > MAX_WATCHED {
+            return Err(format!("ERR a client can watch at most {MAX_WATCHED} keys").into());
+        }
         let looking = Arc::new(LookAt(keys.clone()));
         let answer = self.services.api.run(looking, RequestOptions::default()).await?;
         let mut states = answer.reply;
         for key in keys {
-            let time = states.try_get_u64().ok().zip(states.try_get_u8().ok());
-            let (time, existed) = time.ok_or(CommandError::new("LOADING the node is not ready"))?;
-            self.watched.push(Watched { key, seen: (Timestamp::from_nanos(time), existed != 0) });
+            let seen = Watched::decode(&mut states)
+                .ok_or(CommandError::new("LOADING the node is not ready"))?;
+            self.watched.insert(key, seen);
         }
         self.reply.ok();
         Ok(())
@@ -308,9 +316,7 @@ impl Program for LookAt {
     fn run(&self, data: &mut dyn Transaction) -> Vec<u8> {
         let mut states = Vec::new();
         for key in &self.0 {
-            let (time, exists) = Batch::state_of(data, key);
-            states.put_u64(time.as_nanos());
-            states.put_u8(u8::from(exists));
+            Watched::of(data, key).encode(&mut states);
         }
         states
     }
