@@ -185,26 +185,26 @@ impl Driver {
         loop {
             let due = self.timers.keys().next().map(|(at, _)| *at);
             tokio::select! {
-                            // The order matters: a flood of packets must not delay timers.
-                            biased;
-                            () = orders.given.notified() => {
-                                let orders = orders.take();
-                                if orders.leave {
-                                    return self.leave();
-                                }
-                                self.obey(orders);
-                            }
-                            () = sleep_until(due) => self.fire(),
-                            _ = announce.tick() => {
-                                self.announce_to_unseen();
-                                self.judge_suspects();
-            self.judge_unconfirmed();
-                            }
-                            packet = packets.recv() => match packet {
-                                None => return,
-                                Some(packet) => self.receive(&packet),
-                            },
-                        }
+                // The order matters: a flood of packets must not delay timers.
+                biased;
+                () = orders.given.notified() => {
+                    let orders = orders.take();
+                    if orders.leave {
+                        return self.leave();
+                    }
+                    self.obey(orders);
+                }
+                () = sleep_until(due) => self.fire(),
+                _ = announce.tick() => {
+                    self.announce_to_unseen();
+                    self.judge_suspects();
+                    self.judge_unconfirmed();
+                }
+                packet = packets.recv() => match packet {
+                    None => return,
+                    Some(packet) => self.receive(&packet),
+                },
+            }
             self.act();
             self.report();
         }
