@@ -166,7 +166,7 @@ pub struct Expire {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Called {
     /// 0 if it was carried out. Otherwise nothing was done: 1 the key holds something else; 2 the value is no number; 3 the
-    /// number is too large; 4 the condition is not met; 5 the key has too many members.
+    /// number is too large; 4 the condition is not met; 5 the key has too many members; 6 the reply would be too long.
     #[prost(uint32, tag = "1")]
     pub refused: u32,
     /// Whether the quorum was met.

@@ -220,7 +220,13 @@ impl MemberView {
             }
             Some(known) if record.replaces(&known.record) => {
                 let reborn = record.generation > known.record.generation;
+                let moved_to =
+                    Some(record.grpc_addr.clone()).filter(|to| *to != known.record.grpc_addr);
                 known.replace_record(record);
+                // A member that had the address before is somewhere else now.
+                for other in self.others.values_mut().filter(|other| other.counts()) {
+                    other.may_have_moved |= moved_to.as_ref() == Some(&other.record.grpc_addr);
+                }
                 if reborn { RecordChange::Appeared } else { RecordChange::Advanced }
             }
             Some(_) => RecordChange::Nothing,
@@ -483,6 +489,7 @@ mod tests {
     fn a_member_that_has_moved_to_the_address_of_another_one_replaces_nobody() {
         let mut view = view();
         let (down, before) = (member(2, 7, Phase::Joined), member(3, 1, Phase::Joined));
+        view.merge(Member { phase: Phase::Joining, ..down.clone() });
         view.merge(down.clone());
         view.merge_announced(before.clone());
         let moved = Member { generation: 2, grpc_addr: down.grpc_addr.clone(), ..before };

@@ -264,7 +264,14 @@ fn a_get_after_a_merge_sees_that_entry_or_a_larger_one(new: NewStore) {
                     assert_eq!(merged, held, "after {write:?}");
                     if let Merged::Superseded { by } = said {
                         let newest = held.entries().map(|entry| entry.version).max();
-                        assert!(by.timestamp >= write.effective_time() && newest >= Some(by));
+                        // A part or a lifetime can have been covered since, by an entry with a smaller version.
+                        let is_covered = if write.key.is_part() {
+                            !held.parts.contains_key(&write.key)
+                        } else {
+                            held.get(write.entry.part()).is_none()
+                        };
+                        assert!(by.timestamp >= write.effective_time());
+                        assert!(newest >= Some(by) || is_covered, "{by:?} in {held:?}");
                     }
                 }
             });

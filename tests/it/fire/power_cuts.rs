@@ -68,8 +68,12 @@ fn what_a_power_cut_took_is_not_back_after_the_next_one() {
         held
     };
     assert_eq!(holds(&mut server), [true, false]);
-    assert_eq!(length(), shorter);
+    // The start has added a bound for the clock, which is shorter than the lost record.
+    let end = length();
+    assert!((shorter..longer).contains(&end), "{end}");
     disk.set_length(&segment, longer);
+    let rest = std::fs::read(&segment).unwrap().split_off(usize::try_from(end).unwrap());
+    assert!(rest.iter().all(|byte| *byte == 0), "{rest:?}");
     assert_eq!(holds(&mut server), [true, false], "what was lost is back");
 }
 

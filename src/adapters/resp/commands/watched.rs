@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::domain::{Key, MemberOrder, MemberSlice, Timestamp};
+use crate::domain::{Found, Key, MemberOrder, MemberSlice, Timestamp};
 use crate::ports::Transaction;
 
 /// The keys that must not have changed since the client has read them.
@@ -18,7 +19,7 @@ pub(crate) type WatchedKeys = BTreeMap<Key, Watched>;
 pub(crate) struct Watched {
     /// The newest timestamp in the key, also of removals.
     pub(super) newest: Timestamp,
-    /// The sum of the timestamps of its value and members that live.
+    /// The sum of the hashes of its value and members that live, each with its timestamp.
     pub(super) checksum: u64,
 }
 
@@ -27,7 +28,10 @@ impl Watched {
     pub(crate) fn of(data: &mut dyn Transaction, key: &Key) -> Self {
         let members = data.members(&MemberSlice::all(key.clone(), MemberOrder::Name));
         let live = members.into_iter().map(|(_, found)| found).chain(data.get(key));
-        let checksum = live.map(|found| found.timestamp.as_nanos()).fold(0, u64::wrapping_add);
+        // The timestamp of a counter is only that of its newest share.
+        let hash =
+            |found: Found| xxh3_64_with_seed(found.value.as_bytes(), found.timestamp.as_nanos());
+        let checksum = live.map(hash).fold(0, u64::wrapping_add);
         Self { newest: data.changed(key), checksum }
     }
 
