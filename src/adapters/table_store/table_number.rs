@@ -36,7 +36,6 @@ pub(super) const fn section_of(hash: KeyHash) -> u8 {
 ///
 /// The highest bits of the hash are a fraction x of 1, evenly distributed. The number is log2(1 + x) of the sections,
 /// approximated to a hundredth by x + 0.343 x (1 - x).
-#[expect(clippy::cast_possible_truncation, reason = "it has 20 bits")]
 const fn position_of(hash: KeyHash) -> usize {
     const ONE: u64 = 1 << 32;
     let even = hash.as_u64() >> 32;
