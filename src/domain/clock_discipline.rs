@@ -212,6 +212,9 @@ impl ClockDiscipline {
     /// The offset of the node clock that this node must follow, if it must follow another one.
     fn disagreement(&self, round: &ClockRound<'_>) -> Option<i64> {
         let votes = votes(round);
+        if votes.is_empty() {
+            return self.catch_up(round);
+        }
         let ahead = votes.iter().filter(|vote| !self.is_near(vote.offset_ns, vote.error_ns));
         let little = ahead.filter(|vote| (0..=LATEST_WINS_NS).contains(&vote.offset_ns));
         if let Some(latest) = little.max_by_key(|vote| vote.offset_ns) {
@@ -226,6 +229,14 @@ impl ClockDiscipline {
         let follows =
             if is_new { !self.is_near(leader.offset_ns, leader.error_ns) } else { is_far };
         (follows && !(is_first && leader.offset_ns < 0)).then(|| leader.certain_ns())
+    }
+
+    /// No clock has a vote yet, so the others will follow this one. If it was started from the log because the system clock
+    /// is behind, it lacks the time that the node was down. Returns the offset of the nearest later clock then.
+    fn catch_up(&self, round: &ClockRound<'_>) -> Option<i64> {
+        let is_from_the_log = round.own.deviation_ns() < -self.max_drift_ns;
+        let certain = round.samples.iter().map(|s| s.node_ns.saturating_sub(s.error_ns));
+        certain.filter(|offset| is_from_the_log && *offset > self.max_drift_ns).min()
     }
 
     /// Most system clocks show a time with this offset, which is far away.
@@ -453,6 +464,18 @@ mod tests {
             assert_eq!(corrections[2], Correction::by(-jump));
             assert!(run(&mut machines, 4, 1_000));
             assert_eq!(machines[2].node, 0);
+        }
+    }
+
+    #[test]
+    fn after_a_stop_of_all_nodes_a_clock_that_was_started_from_the_log_does_not_lead() {
+        for down in [3_000_000_000, HOUR] {
+            for place in 0..3 {
+                let mut machines = vec![Machine::new(0, 0, None); 3];
+                machines[place] = Machine::new(-down, -100 * HOUR, None);
+                round(&mut machines, ROUND);
+                assert!(machines.iter().all(|machine| machine.node == 0), "{machines:?}");
+            }
         }
     }
 
