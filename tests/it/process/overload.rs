@@ -74,18 +74,35 @@ fn in_flight(client: &mut Client) -> usize {
     line.unwrap().parse().unwrap()
 }
 
+fn wait_in_flight(node: &Node, requests: usize) {
+    let mut operator = node.client();
+    eventually(&format!("{requests} requests are in flight"), PATIENCE, || {
+        let count = in_flight(&mut operator);
+        is(count == requests, count)
+    });
+}
+
+/// Completes the requests, and waits until the node works on all of them.
+fn send_bodies(requests: &mut [Awaited], node: &Node) {
+    requests.iter_mut().for_each(Awaited::send_body);
+    wait_in_flight(node, requests.len());
+}
+
 /// Whether this process and those it starts may have as many connections as the test needs.
 fn may_open(connections: usize) -> bool {
     let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let line = limits.lines().find(|line| line.starts_with("Max open files"));
     let soft = line.and_then(|line| line.split_whitespace().nth(3)?.parse::<usize>().ok());
-    soft.is_none_or(|soft| soft >= connections)
+    let may = soft.is_none_or(|soft| soft >= connections);
+    if !may {
+        eprintln!("SKIPPED: this process may not have {connections} files open (ulimit -n)");
+    }
+    may
 }
 
 #[test]
 fn above_the_cap_requests_are_refused_at_once_and_those_below_it_are_answered() {
     if !may_open(2 * CAP) {
-        eprintln!("SKIPPED: this process may not have {} files open (ulimit -n)", 2 * CAP);
         return;
     }
     let _alone = Turn::alone();
@@ -110,14 +127,7 @@ fn above_the_cap_requests_are_refused_at_once_and_those_below_it_are_answered() 
 
     // As many requests as the node works on: none is answered before the peer is given up.
     nodes[1].hang();
-    for request in &mut awaited {
-        request.send_body();
-    }
-    let mut operator = nodes[0].client();
-    eventually("the node works on all of them", PATIENCE, || {
-        let count = in_flight(&mut operator);
-        is(count == CAP, count)
-    });
+    send_bodies(&mut awaited, &nodes[0]);
     for (method, path, body) in [
         ("POST", "/add", json!({"key": "refused", "value": "v"})),
         ("POST", "/get", json!({"key": "whole"})),
@@ -146,12 +156,20 @@ fn above_the_cap_requests_are_refused_at_once_and_those_below_it_are_answered() 
 
 #[test]
 fn clients_that_write_and_hang_up_have_so_many_writes_under_way_and_no_more() {
+    if !may_open(2 * CAP) {
+        return;
+    }
     let _alone = Turn::alone();
     let nodes = ring::start(2, &[]);
     nodes[0].client().add("k", "v").succeeded();
-    nodes[1].hang();
-    // None of them is decided before the other node is given up.
+    // None of them is decided before the other node is given up. That takes only seconds, so the clients connect first.
     let body = json!({"key": "k", "value": "w", "quorum": "all", "timeout_ms": 10_000});
+    let begin = |_| Awaited::begin(nodes[0].http(), body.to_string()).unwrap();
+    let mut clients: Vec<_> = (0..CAP).map(begin).collect();
+    nodes[1].hang();
+    send_bodies(&mut clients, &nodes[0]);
+    drop(clients);
+    wait_in_flight(&nodes[0], 0);
     let reply = eventually("a write is refused", PATIENCE, || {
         (0..100).for_each(|_| nodes[0].client().send_and_hang_up("/add", &body));
         let reply = nodes[0].client().add("other", "v");

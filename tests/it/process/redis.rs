@@ -484,3 +484,21 @@ fn a_node_that_stops_replies_to_what_has_arrived() {
     node.wait_ready();
     assert_eq!(connect(&node).call("GET n"), Reply::text(&last.to_string()));
 }
+
+#[test]
+fn no_message_follows_the_end_of_its_subscription() {
+    let node = start();
+    let (mut subscriber, mut publisher) = (connect(&node), connect(&node));
+    subscriber.call("SUBSCRIBE news");
+    // More than the sockets hold, so most of it waits in the node.
+    let publish = format!("PUBLISH news {}", "x".repeat(100_000));
+    for _ in 0..200 {
+        assert_eq!(publisher.call(&publish).number(), 1);
+    }
+    subscriber.send(&["UNSUBSCRIBE"]).unwrap();
+    let is_message =
+        |reply: &Reply| matches!(reply, Reply::List(parts) if parts[0] == Reply::text("message"));
+    let replies = std::iter::repeat_with(|| subscriber.read().unwrap());
+    assert_eq!(replies.take_while(is_message).count(), 200);
+    assert_eq!(subscriber.call("PING"), Reply::text("PONG"));
+}

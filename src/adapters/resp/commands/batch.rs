@@ -59,7 +59,11 @@ impl Batch {
 
     pub(crate) fn push(&mut self, command: &'static Command, arguments: Vec<Argument>) {
         let begun = self.arguments.len();
-        self.arguments.extend(arguments);
+        if begun == 0 {
+            self.arguments = arguments;
+        } else {
+            self.arguments.extend(arguments);
+        }
         self.commands.push((command, begun..self.arguments.len()));
     }
 
@@ -96,11 +100,12 @@ impl Batch {
     }
 }
 
-/// What became of the commands of a batch, one byte for each, at the end of its reply: 0 for success, or one more than the number of
-/// the error in the metrics, or [`LATER`].
-pub(crate) fn split_outcomes(reply: &Bytes, commands: usize) -> (Bytes, Bytes) {
-    let end = reply.len().saturating_sub(commands);
-    (reply.slice(..end), reply.slice(end..))
+/// Appends the replies in the answer of a batch to `out`. Returns the rest of the answer: the outcomes, one byte for each
+/// command. That is 0 for success, or one more than the number of the error in the metrics, or [`LATER`].
+pub(crate) fn take_replies(mut answer: Bytes, commands: usize, out: &mut Reply) -> Bytes {
+    let length = answer.len().saturating_sub(commands);
+    out.bytes.put((&mut answer).take(length));
+    answer
 }
 
 impl Program for Batch {

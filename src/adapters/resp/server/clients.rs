@@ -64,7 +64,13 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    pub(crate) fn connect(&self, addr: SocketAddr, local_addr: SocketAddr) -> Arc<ClientInfo> {
+    /// Adds a client. `close` ends its connection, and those of all others.
+    pub(crate) fn connect(
+        &self,
+        addr: SocketAddr,
+        local_addr: SocketAddr,
+        close: &CancellationToken,
+    ) -> Arc<ClientInfo> {
         let client = Arc::new(ClientInfo {
             id: self.last_id.fetch_add(1, Ordering::Relaxed) + 1,
             addr,
@@ -73,7 +79,7 @@ impl Clients {
             db: AtomicU32::new(0),
             is_resp3: false.into(),
             texts: Mutex::default(),
-            kill: CancellationToken::new(),
+            kill: close.child_token(),
             unblock: Notify::new(),
             unblocked_by: AtomicU32::new(0),
             is_blocked: false.into(),

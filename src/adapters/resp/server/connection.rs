@@ -3,15 +3,16 @@
 //! Everything that has arrived is handled before something is sent. So a client that sends many commands at once gets their
 //! replies at once, and those on the data go through the log together.
 
+use std::future::pending;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::adapters::clients::admission::{BodyMemory, ReservedMemory};
 use crate::adapters::resp::commands::batch::Batch;
@@ -58,13 +59,14 @@ pub(super) struct Connection<S> {
     session: Session,
     buffer: BytesMut,
     parser: Parser,
-    /// Cancelled when open connections are closed.
-    close: CancellationToken,
+    /// Completes when the connection is to be closed. Kept here, so that it need not be set up for every read.
+    killed: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    pub(super) fn new(stream: S, session: Session, close: CancellationToken) -> Self {
-        Self { stream, session, buffer: BytesMut::new(), parser: Parser::default(), close }
+    pub(super) fn new(stream: S, session: Session) -> Self {
+        let killed = Box::pin(session.info.kill.clone().cancelled_owned());
+        Self { stream, session, buffer: BytesMut::new(), parser: Parser::default(), killed }
     }
 
     /// Serves the client until it or the node closes the connection.
@@ -280,12 +282,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     async fn wait_for(&mut self, changes: &mut dyn ChangeWaiter, deadline: Option<Instant>) -> End {
         let info = Arc::clone(&self.session.info);
-        let far = Instant::now() + Duration::from_secs(86_400 * 365);
         tokio::select! {
             () = changes.next() => End::Changed,
-            () = sleep_until(deadline.unwrap_or(far)) => End::TimedOut,
-            () = info.kill.cancelled() => End::Closed,
-            () = self.close.cancelled() => End::Closed,
+            () = reached(deadline) => End::TimedOut,
+            () = &mut self.killed => End::Closed,
             () = info.unblock.notified() => {
                 let with_error = info.unblocked_by.load(Ordering::Relaxed) == 2;
                 if with_error { End::Unblocked } else { End::TimedOut }
@@ -326,19 +326,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         } else {
             None
         };
-        let far = Duration::from_secs(86_400 * 365);
-        let deadline = Instant::now() + limit.unwrap_or(far);
-        if self.buffer.capacity() - self.buffer.len() < READ_BYTES / 4 {
+        let deadline = limit.map(|limit| Instant::now() + limit);
+        // An empty buffer is used again from its beginning, which is still in the processor's cache.
+        let is_reused = self.buffer.is_empty() && self.buffer.try_reclaim(READ_BYTES);
+        if !is_reused && self.buffer.capacity() - self.buffer.len() < READ_BYTES / 4 {
             self.buffer.reserve(READ_BYTES);
         }
-        let info = Arc::clone(&self.session.info);
+        let is_subscribed = self.session.is_subscribed();
         loop {
             tokio::select! {
                 biased;
                 read = self.stream.read_buf(&mut self.buffer) => return Ok(read? > 0),
-                () = info.kill.cancelled() => return Ok(false),
-                () = self.close.cancelled() => return Ok(false),
-                Some(message) = self.session.inbox.1.recv() => {
+                () = &mut self.killed => return Ok(false),
+                Some(message) = self.session.inbox.1.recv(), if is_subscribed => {
                     self.session.inbox.0.note_taken(&message);
                     message.push(&mut self.session.reply);
                     self.session.take_messages();
@@ -347,9 +347,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     }
                     self.send().await?;
                 }
-                () = sleep_until(deadline), if limit.is_some() => return Ok(false),
+                () = reached(deadline) => return Ok(false),
             }
         }
+    }
+}
+
+/// Completes at the deadline, or never if there is none.
+async fn reached(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => pending().await,
     }
 }
 

@@ -137,8 +137,8 @@ pub async fn serve_stream(
         since: Instant::now(),
     });
     let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let info = services.shared.clients.connect(nowhere, nowhere);
-    Connection::new(stream, Session::new(services, info), shutdown.close).serve().await
+    let info = services.shared.clients.connect(nowhere, nowhere, &shutdown.close);
+    Connection::new(stream, Session::new(services, info)).serve().await
 }
 
 /// Serves one client.
@@ -152,12 +152,12 @@ async fn converse(
     let options = &services.options;
     let (max, write_timeout) = (options.max_connections(), options.initial().write_timeout);
     let _counted = services.metrics.connections.accept(&stream, max, write_timeout)?;
-    let info = services.shared.clients.connect(stream.peer_addr()?, stream.local_addr()?);
+    let info =
+        services.shared.clients.connect(stream.peer_addr()?, stream.local_addr()?, &shutdown.close);
     let session = Session::new(Arc::clone(&services), info);
     let socket = Socket::new(stream, outgoing);
-    let close = shutdown.close;
-    let Some(tls) = tls else { return Connection::new(socket, session, close).serve().await };
+    let Some(tls) = tls else { return Connection::new(socket, session).serve().await };
     let handshake = TlsAcceptor::from(tls.load_full()).accept(socket);
     let stream = timeout(options.initial().header_read_timeout, handshake).await??;
-    Connection::new(stream, session, close).serve().await
+    Connection::new(stream, session).serve().await
 }

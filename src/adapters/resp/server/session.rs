@@ -1,6 +1,7 @@
 //! `Session`: the state of a connection, and how its commands are carried out.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use crate::adapters::clients::admission::RequestSlots;
 use crate::adapters::clients::metrics::{ClientCall, Metrics, Outcome};
 use crate::adapters::clients::options::LiveOptions;
 use crate::adapters::clients::slow_log::RequestDetails;
-use crate::adapters::resp::commands::batch::{Batch, Caller, code, split_outcomes};
+use crate::adapters::resp::commands::batch::{Batch, Caller, code, take_replies};
 use crate::adapters::resp::commands::command::{Command, Flags, Run, SessionCall};
 use crate::adapters::resp::commands::context::{check_access, check_arity, refused};
 use crate::adapters::resp::commands::databases;
@@ -142,14 +143,13 @@ impl Session {
     /// Carries out commands on the data and writes their replies. Returns those that are to be carried out when these were sent.
     pub(crate) async fn run(&mut self, batch: Batch) -> Option<Batch> {
         let begun = Instant::now();
-        let commands: Vec<&'static Command> =
-            batch.commands.iter().map(|(command, _)| *command).collect();
+        let batch = Arc::new(batch);
+        let commands = &batch.commands;
         let is_transaction = batch.watched.is_some();
         let replies = if is_transaction { 1 } else { commands.len() };
         if let Some(key) = batch.last_key(|command| command.has(Flags::WRITES)) {
             self.last_written = Some(key);
         }
-        let batch = Arc::new(batch);
         let result = self.ask(Arc::clone(&batch)).await;
         let details = match &result {
             Ok(ProgramAnswer { wait_times, .. }) => {
@@ -159,9 +159,7 @@ impl Session {
         };
         let (outcomes, is_partial) = match result {
             Ok(ProgramAnswer { reply, verdict: Verdict::Success, .. }) => {
-                let (reply, outcomes) = split_outcomes(&reply, commands.len());
-                self.reply.bytes.extend_from_slice(&reply);
-                (outcomes, false)
+                (take_replies(reply, commands.len(), &mut self.reply), false)
             }
             Ok(_) => {
                 let error = CommandError::new(
@@ -201,7 +199,7 @@ impl Session {
     /// Counts commands that were carried out together. Each counts as if it had taken its share of the time.
     fn count(
         &self,
-        commands: &[&'static Command],
+        commands: &[(&'static Command, Range<usize>)],
         (outcomes, is_partial): (&[u8], bool),
         begun: Instant,
         details: impl FnOnce() -> RequestDetails,
@@ -214,11 +212,11 @@ impl Session {
             let refused = outcomes.get(place).copied().and_then(code).map(Outcome::Refused);
             refused.unwrap_or(if is_partial { Outcome::Partial } else { Outcome::Success })
         };
-        for (place, command) in commands.iter().enumerate() {
+        for (place, (command, _)) in commands.iter().enumerate() {
             metrics.record(command.call(), outcome(place), each);
         }
         let is_slow = options.initial().slow_log_threshold.is_some_and(|limit| took > limit);
-        if let Some(last) = commands.last().filter(|_| is_slow) {
+        if let Some((last, _)) = commands.last().filter(|_| is_slow) {
             metrics.record_slow(last.call());
             let what = (last.call(), outcome(commands.len() - 1));
             metrics.slow_log.note(what, (begun, took), (None, None), &details());

@@ -42,8 +42,10 @@ impl Session {
         }
         for name in names {
             self.services.shared.subscribers.remove(&name, is_pattern, self.info.id);
-            // Those that have arrived come before the end of the subscription.
-            self.take_messages();
+            // All that have arrived come before the end of the subscription. Later, they would be taken for replies.
+            for _ in 0..self.inbox.1.len() {
+                self.take_message();
+            }
             let held = if is_pattern { &mut self.patterns } else { &mut self.channels };
             held.remove(&name);
             self.tell_subscription(kind, Some(&name));
@@ -80,13 +82,16 @@ impl Session {
 
     /// Adds the messages that have arrived to the reply.
     pub(crate) fn take_messages(&mut self) {
+        while self.is_subscribed() && self.reply.bytes.len() < SENT_BYTES && self.take_message() {}
+    }
+
+    /// Adds the next message to the replies. Returns `false` if there is none.
+    fn take_message(&mut self) -> bool {
         let (mailbox, messages) = &mut self.inbox;
-        while self.reply.bytes.len() < SENT_BYTES
-            && let Ok(message) = messages.try_recv()
-        {
-            mailbox.note_taken(&message);
-            message.push(&mut self.reply);
-        }
+        let Ok(message) = messages.try_recv() else { return false };
+        mailbox.note_taken(&message);
+        message.push(&mut self.reply);
+        true
     }
 
     /// Ends all subscriptions.
