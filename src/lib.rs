@@ -18,6 +18,9 @@
     )
 )]
 
+#[cfg(not(unix))]
+compile_error!("Lally runs on Linux and macOS. On Windows, use WSL or Docker.");
+
 pub mod adapters;
 pub mod app;
 pub mod domain;

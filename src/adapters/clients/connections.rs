@@ -59,6 +59,7 @@ fn give_up_after(timeout: Duration, stream: &TcpStream) -> io::Result<()> {
 
 /// Other systems have no common option for this.
 #[cfg(not(target_os = "linux"))]
+#[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
 fn give_up_after(_: Duration, _: &TcpStream) -> io::Result<()> {
     Ok(())
 }

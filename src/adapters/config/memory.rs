@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 /// How much of the memory the data may use, in percent. The rest is for buffers, connections, hints, and what the
 /// allocator cannot use: see docs/configuration.md.
@@ -18,6 +19,11 @@ pub(super) fn default_max_memory() -> Option<u64> {
 /// The memory that this process can use, in bytes: the limit of its control groups, or the memory of the machine if
 /// that is less. `None` if the system does not report it.
 pub fn available_memory() -> Option<u64> {
+    if cfg!(target_os = "macos") {
+        // The system call needs `unsafe`.
+        let output = Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output().ok()?;
+        return str::from_utf8(&output.stdout).ok()?.trim().parse().ok();
+    }
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let machine = machine_bytes(&read("/proc/meminfo"));
     let groups = group_bytes(&read("/proc/self/cgroup"), Path::new("/sys/fs/cgroup"));
@@ -85,8 +91,6 @@ mod tests {
     fn the_memory_of_the_machine_is_found() {
         assert_eq!(machine_bytes("MemTotal:   2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
         assert_eq!(machine_bytes(""), None);
-        if cfg!(target_os = "linux") {
-            assert!(available_memory() > Some(64 << 20));
-        }
+        assert!(available_memory() > Some(64 << 20));
     }
 }

@@ -5,7 +5,7 @@
 //! node. A running node resolves them again and again.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -92,6 +92,11 @@ fn listen(
 ) -> Result<(TcpListener, SocketAddr), RunError> {
     let addr = SocketAddr::new(ip, port);
     let failed = |error| RunError::Listen { addr, flag, error };
+    // macOS lets one program listen on all interfaces, and another one on the same port of one interface. So this node could
+    // take the clients of a Redis server that is running.
+    if cfg!(not(target_os = "linux")) && accepts_connections(addr) {
+        return Err(failed(io::ErrorKind::AddrInUse.into()));
+    }
     let listener = TcpListener::bind(addr).or_else(|error| {
         // `::` means every interface, even if the kernel does not support IPv6.
         let no_ipv6 =
@@ -105,6 +110,12 @@ fn listen(
     listener.set_nonblocking(true).map_err(failed)?;
     let real = listener.local_addr().map_err(failed)?;
     Ok((listener, real))
+}
+
+/// Whether a program listens at this address of this machine.
+fn accepts_connections(addr: SocketAddr) -> bool {
+    let ip = if addr.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { addr.ip() };
+    TcpStream::connect_timeout(&(ip, addr.port()).into(), Duration::from_millis(100)).is_ok()
 }
 
 /// The bind address, unless it is a wildcard. In that case, the local address of the route to a seed or,
@@ -167,6 +178,15 @@ mod tests {
     fn the_local_address_towards_the_loopback_is_the_loopback() {
         let towards = local_address_towards((Ipv4Addr::LOCALHOST, 9).into()).unwrap();
         assert!(towards.is_loopback());
+    }
+
+    #[test]
+    fn a_port_that_is_taken_on_one_interface_is_taken_for_all() {
+        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = taken.local_addr().unwrap().port();
+        assert!(accepts_connections((Ipv4Addr::UNSPECIFIED, port).into()));
+        assert!(!accepts_connections((Ipv4Addr::LOCALHOST, 0).into()));
+        listen(Ipv4Addr::UNSPECIFIED.into(), port, "--redis-port").unwrap_err();
     }
 
     #[test]

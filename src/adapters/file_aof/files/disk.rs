@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, IoSlice, Write};
-use std::num::NonZero;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -98,7 +97,7 @@ impl Disk for File {
     fn drop_page_cache(&self, from: u64, to: u64) {
         use rustix::fs::{Advice, fadvise};
         // `None` means up to the end.
-        let length = NonZero::new(to.saturating_sub(from)).filter(|_| to < u64::MAX);
+        let length = std::num::NonZero::new(to.saturating_sub(from)).filter(|_| to < u64::MAX);
         // This is only a hint, so errors do not matter.
         fadvise(self, from, length, Advice::DontNeed).ok();
     }
