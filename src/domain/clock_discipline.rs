@@ -232,11 +232,14 @@ impl ClockDiscipline {
     }
 
     /// No clock has a vote yet, so the others will follow this one. If it was started from the log because the system clock
-    /// is behind, it lacks the time that the node was down. Returns the offset of the nearest later clock then.
+    /// is behind, it lacks the time that the node was down. If all other clocks are later, returns the offset of the earliest.
     fn catch_up(&self, round: &ClockRound<'_>) -> Option<i64> {
         let is_from_the_log = round.own.deviation_ns() < -self.max_drift_ns;
         let certain = round.samples.iter().map(|s| s.node_ns.saturating_sub(s.error_ns));
-        certain.filter(|offset| is_from_the_log && *offset > self.max_drift_ns).min()
+        let earliest = certain.min()?;
+        // A single clock that is far ahead may be wrong, too.
+        let is_credible = earliest <= LATEST_WINS_NS || round.samples.len() > 1;
+        (is_from_the_log && is_credible && earliest > self.max_drift_ns).then_some(earliest)
     }
 
     /// Most system clocks show a time with this offset, which is far away.
@@ -476,6 +479,16 @@ mod tests {
                 round(&mut machines, ROUND);
                 assert!(machines.iter().all(|machine| machine.node == 0), "{machines:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_clock_that_was_started_from_the_log_does_not_follow_one_that_is_far_ahead() {
+        for right in 0..2 {
+            let mut machines = vec![Machine::new(0, -HOUR, None), Machine::new(HOUR, HOUR, None)];
+            machines.extend(vec![Machine::new(0, 0, None); right]);
+            round(&mut machines, ROUND);
+            assert!(machines.iter().all(|machine| machine.node == 0), "{machines:?}");
         }
     }
 

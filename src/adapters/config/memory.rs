@@ -6,10 +6,17 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::sync::LazyLock;
 
 /// How much of the memory the data may use, in percent. The rest is for buffers, connections, hints, and what the
 /// allocator cannot use: see docs/configuration.md.
 const DATA_PERCENT: u64 = 60;
+
+/// The memory of a Mac. This runs a program, because the system call needs `unsafe`.
+static MACOS_BYTES: LazyLock<Option<u64>> = LazyLock::new(|| {
+    let output = Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output().ok()?;
+    str::from_utf8(&output.stdout).ok()?.trim().parse().ok()
+});
 
 /// The default of `max_memory` in bytes. `None` if the system does not report its memory.
 pub(super) fn default_max_memory() -> Option<u64> {
@@ -20,9 +27,7 @@ pub(super) fn default_max_memory() -> Option<u64> {
 /// that is less. `None` if the system does not report it.
 pub fn available_memory() -> Option<u64> {
     if cfg!(target_os = "macos") {
-        // The system call needs `unsafe`.
-        let output = Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output().ok()?;
-        return str::from_utf8(&output.stdout).ok()?.trim().parse().ok();
+        return *MACOS_BYTES;
     }
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let machine = machine_bytes(&read("/proc/meminfo"));

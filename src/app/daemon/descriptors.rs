@@ -30,11 +30,10 @@ pub(crate) fn raise_limit(connections: usize) {
 /// macOS starts with 256. It reports no hard limit, but may refuse a soft limit above `kern.maxfilesperproc`.
 fn raise(limit: Rlimit, needed: u64, set: impl Fn(Rlimit) -> bool) -> Option<u64> {
     let before = limit.current?;
-    [limit.maximum, Some(needed), Some(MACOS_OPEN_MAX)]
+    [limit.maximum.unwrap_or(needed.max(MACOS_OPEN_MAX)), MACOS_OPEN_MAX]
         .into_iter()
-        .filter(|soft| soft.is_none_or(|soft| soft > before))
-        .find(|soft| set(Rlimit { current: *soft, ..limit }))
-        .unwrap_or(limit.current)
+        .find(|soft| *soft > before && set(Rlimit { current: Some(*soft), ..limit }))
+        .or(limit.current)
 }
 
 #[cfg(test)]
@@ -46,7 +45,7 @@ mod tests {
         for (soft, hard, accepted, needed, raised) in [
             (1_024, Some(500_000), 500_000, 5_000, 500_000),
             (1_024, Some(1_024), 1_024, 5_000, 1_024),
-            (256, None, 24_576, 5_000, 5_000),
+            (256, None, 24_576, 15_000, 15_000),
             (256, None, 24_576, 50_000, MACOS_OPEN_MAX),
             (20_000, None, 24_576, 5_000, 20_000),
         ] {

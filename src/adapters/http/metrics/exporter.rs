@@ -532,7 +532,8 @@ mod tests {
         for expression in expressions {
             assert!(named_in(expression).next().is_some(), "no metric in {expression}");
             for name in named_in(expression) {
-                assert!(exists(name), "{name} in {expression}");
+                let optional = name.starts_with("process_") && !cfg!(target_os = "linux");
+                assert!(exists(name) || optional, "{name} in {expression}");
             }
         }
     }
