@@ -23,17 +23,23 @@ FEATURES := --all-features
 BUILD = $(CARGO) build --bin lally --example floor $(FEATURES)
 
 .PHONY: check
-check: fmt-check clippy doc test ## What must pass before a commit
+check: fmt-check clippy check-macos doc test ## What must pass before a commit
 
 .PHONY: fmt-check
 fmt-check: ## Check the formatting
 	$(CARGO) fmt --check
 
-# Everything, and what is built by default, which is not all of it.
 .PHONY: clippy
 clippy: ## Lints, warnings are errors
 	$(CARGO) clippy --all-targets $(FEATURES) -- -D warnings
-	$(CARGO) clippy -- -D warnings
+
+# Works on any system: nothing is linked, so the C code of dependencies need not be compiled. This also checks the default
+# features, which `clippy` does not.
+.PHONY: check-macos
+check-macos: ## Type-check and lint the build for macOS, warnings are errors
+	rustup target add aarch64-apple-darwin
+	CC_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true \
+		$(CARGO) clippy --target aarch64-apple-darwin $(OPTIONS) -- -D warnings
 
 .PHONY: doc
 doc: ## The documentation, warnings are errors
@@ -43,6 +49,28 @@ doc: ## The documentation, warnings are errors
 test: ## All tests
 	$(CARGO) test $(FEATURES) $(OPTIONS)
 
+# The other tests need /proc, /dev/shm, strace, namespaces or the behavior of Linux sockets.
+.PHONY: test-portable
+test-portable: ## The tests that do not need Linux
+	$(CARGO) test $(FEATURES) --no-fail-fast --lib --test it -- \
+		domain:: ports:: app:: adapters:: golden:: in_memory:: model:: simulation:: contracts::log contracts::store \
+		--skip log_damage --skip clients::outgoing --skip who_never_says_what_it_speaks \
+		--skip a_client_that_takes_nothing --skip a_head_has_as_many_lines_and_bytes_as_are_allowed_and_no_more
+
+.PHONY: upgrade
+upgrade: ## A rolling upgrade under load, from the binary PREVIOUS (the last release, built from its tag)
+	previous=$${PREVIOUS:-$$(tests/release/previous)} \
+		&& LALLY_TEST_PREVIOUS=$$previous $(CARGO) test $(FEATURES) --test it -- process::upgrade
+
+# packaging/dist.py says what it needs.
+.PHONY: dist
+dist: ## All files of a release that this machine can build, in target/artifacts (TARGETS)
+	packaging/dist.py $(TARGETS)
+
+.PHONY: dist-test
+dist-test: ## Test the Linux files of a release, with Docker and QEMU
+	tests/release/run
+
 # Needs dpkg-dev and binutils.
 .PHONY: package
 package: ## The Debian package, in target/debian
@@ -51,7 +79,7 @@ package: ## The Debian package, in target/debian
 
 # See docs/installation.md.
 .PHONY: packaging
-packaging: ## Lints of Dockerfile, chart, manifests, unit and Debian package
+packaging: ## Lints of workflows, Dockerfile, chart, manifests, unit and Debian package
 	$(BUILD)
 	packaging/check
 
@@ -100,8 +128,8 @@ proto: ## Generate the code for the peer protocol
 
 # Once for each format version that is released; see tests/golden/README.md.
 .PHONY: golden
-golden: ## Write a log of the present format into tests/golden
-	LALLY_TEST_GOLDEN=$(CURDIR)/tests/golden $(CARGO) test --test it -- --nocapture a_golden_log_is_written
+golden: ## Write a log and an exchange of the present formats into tests/golden
+	LALLY_TEST_GOLDEN=$(CURDIR)/tests/golden $(CARGO) test --test it -- --nocapture a_golden_log_is_written recorded_exchange
 
 # Needs strace. See docs/durability.md. LALLY_SYSCALLS_ONLY picks runs by a text in their line.
 .PHONY: syscalls

@@ -13,6 +13,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: lally
       app.kubernetes.io/instance: lally
+
 ---
 apiVersion: v1
 kind: Service
@@ -52,6 +53,7 @@ spec:
     - name: grpc
       port: 50071
       targetPort: grpc
+
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -81,7 +83,7 @@ spec:
       # Otherwise Kubernetes sets LALLY_PORT and the like, which look like settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # 3 s for preStop, up to 10 s for a graceful stop, and a margin.
+      # 3 s of shutdown_delay, up to 10 s for a graceful stop, and a margin.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -131,6 +133,8 @@ spec:
               value: "true"
             - name: LALLY_READ_QUORUM
               value: "majority"
+            - name: LALLY_SHUTDOWN_DELAY
+              value: "3s"
             - name: LALLY_WRITE_QUORUM
               value: "majority"
           # /healthz answers from the start. Becoming ready may take long, and must not cause a restart.
@@ -148,11 +152,6 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
-          lifecycle:
-            preStop:
-              # Gives load balancers time to stop sending requests to this pod.
-              exec:
-                command: ["/bin/sleep", "3"]
           resources:
             limits:
               memory: 1Gi

@@ -13,6 +13,8 @@ image:
 config:
   read_quorum: majority
   write_quorum: majority
+  # Gives load balancers time to stop sending requests to a pod that ends.
+  shutdown_delay: 3s
   # The network of the pods is trusted. Otherwise, set up tokens and certificates instead: docs/security.md.
   insecure: true
 

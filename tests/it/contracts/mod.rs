@@ -17,6 +17,7 @@ mod logs_on_disk;
 mod metadata;
 mod networks;
 mod quarantine;
+mod recorded_exchange;
 mod replica;
 mod store;
 mod suite;

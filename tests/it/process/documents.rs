@@ -14,11 +14,9 @@ use serde_json::Value as Json;
 use serde_yaml::Value as Yaml;
 
 use super::campaigns;
-use super::node::{Node, Setup, free_port, with_free_ports};
+use super::node::{BINARY, Node, Setup, free_port, with_free_ports};
 use super::readme::curl_is_there;
 use super::ring;
-
-const BINARY: &str = env!("CARGO_BIN_EXE_lally");
 
 /// Runs what needs Docker or systemd: `make containers`.
 const CONTAINERS: &str = "tests/containers/run";
@@ -59,7 +57,12 @@ const ELSEWHERE: [(&str, &str, &str); 16] = [
 ];
 
 /// Blocks that do not run in a test: the document, how the block begins, the reason.
-const PARTLY: [(&str, &str, &str); 3] = [
+const PARTLY: [(&str, &str, &str); 8] = [
+    ("docs/installation.md", "tar", "needs a release"),
+    ("docs/installation.md", "apt install", "needs a release"),
+    ("docs/installation.md", "docker load", "needs a release"),
+    ("docs/installation.md", "brew", "needs a release"),
+    ("docs/installation.md", "cargo install", "needs a release"),
     ("README.md", "cargo test", "it is this one"),
     ("docs/installation.md", "kubectl", "needs a Kubernetes cluster"),
     ("docs/installation.md", "helm", "needs a Kubernetes cluster"),

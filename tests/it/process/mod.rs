@@ -85,6 +85,7 @@ mod slow_disk;
 pub(super) mod system_clock;
 mod traces;
 pub(super) mod turn;
+mod upgrade;
 pub(super) mod wait;
 mod watching;
 mod web_pages;

@@ -25,9 +25,13 @@ use super::client::Client;
 use super::turn::Turn;
 use super::wait::{PATIENCE, eventually, is};
 
+/// The binary under test.
+pub const BINARY: &str = env!("CARGO_BIN_EXE_lally");
+
 /// How to run a node.
 #[derive(Clone)]
 pub struct Setup {
+    binary: PathBuf,
     dir: Arc<TempDir>,
     args: Vec<String>,
     env: Vec<(String, String)>,
@@ -40,6 +44,7 @@ pub struct Setup {
 impl Setup {
     pub fn new() -> Self {
         Self {
+            binary: BINARY.into(),
             dir: Arc::new(TempDir::new().unwrap()),
             args: Vec::new(),
             env: Vec::new(),
@@ -57,6 +62,12 @@ impl Setup {
 
     pub fn env(mut self, name: &str, value: &str) -> Self {
         self.env.push((name.to_owned(), value.to_owned()));
+        self
+    }
+
+    /// Runs another build of Lally.
+    pub fn binary(mut self, path: &Path) -> Self {
+        self.binary = path.canonicalize().unwrap();
         self
     }
 
@@ -174,7 +185,7 @@ impl Setup {
     }
 
     fn command(&self) -> Command {
-        let binary = env!("CARGO_BIN_EXE_lally");
+        let binary = &self.binary;
         let mut command = match self.wrapper.split_first() {
             Some((program, args)) => {
                 let mut command = Command::new(program);

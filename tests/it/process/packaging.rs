@@ -251,6 +251,10 @@ fn the_files_and_versions_that_the_installation_page_names_are_there() {
     assert!(PAGE.contains(&format!("--tag lally:{version} ")));
     assert_eq!(PAGE.matches("lally:0").count(), PAGE.matches(&format!("lally:{version}")).count());
     assert!(PAGE.contains(&format!("lally_{version}-1_amd64.deb")));
+    for before in ["lally-", "lally_", "--tag v"] {
+        let count = |version| PAGE.matches(&format!("{before}{version}")).count();
+        assert_eq!(count("0."), count(version), "{before}");
+    }
     let chart = include_str!("../../../packaging/helm/lally/Chart.yaml");
     assert!(chart.contains(&format!("\nappVersion: {version}\n")), "{chart}");
 }

@@ -27,7 +27,7 @@ spec:
       # Otherwise Kubernetes sets LALLY_PORT and the like, which look like settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # 3 s for preStop, up to 10 s for a graceful stop, and a margin.
+      # 3 s of shutdown_delay, up to 10 s for a graceful stop, and a margin.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -113,11 +113,6 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
-          lifecycle:
-            preStop:
-              # Gives load balancers time to stop sending requests to this pod.
-              exec:
-                command: ["/bin/sleep", "3"]
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           securityContext:

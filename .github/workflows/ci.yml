@@ -1,0 +1,53 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  linux:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+      # The tests use network namespaces and loop devices, and start their own Docker below /tmp.
+      options: --privileged --init --cgroupns host --volume /tmp --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The upgrade test builds the previous release.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 20
+          package-manager-cache: false
+      - uses: mamba-org/setup-micromamba@v2
+      - run: git config --global --add safe.directory "$PWD"
+      - run: git clone --depth 1 --branch 7.2.5 https://github.com/redis/redis /tmp/redis
+      - run: .ci/run
+        env:
+          REDIS_SUITE: /tmp/redis
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: rustup toolchain install 1.95 --profile default && rustup default 1.95
+      - run: brew install bash coreutils && echo "$(brew --prefix coreutils)/libexec/gnubin" >> "$GITHUB_PATH"
+      - run: make fmt-check check-macos doc
+      - run: ulimit -n 10240 && .ci/test make test-portable
+      - run: make upgrade
