@@ -29,17 +29,18 @@ check: fmt-check clippy check-macos doc test ## What must pass before a commit
 fmt-check: ## Check the formatting
 	$(CARGO) fmt --check
 
+# Everything, and what is built by default, which is not all of it.
 .PHONY: clippy
 clippy: ## Lints, warnings are errors
 	$(CARGO) clippy --all-targets $(FEATURES) -- -D warnings
+	$(CARGO) clippy -- -D warnings
 
-# Works on any system: nothing is linked, so the C code of dependencies need not be compiled. This also checks the default
-# features, which `clippy` does not.
+# Works on any system: nothing is linked, so the C code of dependencies need not be compiled.
 .PHONY: check-macos
 check-macos: ## Type-check and lint the build for macOS, warnings are errors
 	rustup target add aarch64-apple-darwin
 	CC_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true \
-		$(CARGO) clippy --target aarch64-apple-darwin $(OPTIONS) -- -D warnings
+		$(CARGO) clippy --target aarch64-apple-darwin -- -D warnings
 
 .PHONY: doc
 doc: ## The documentation, warnings are errors
