@@ -1,5 +1,5 @@
 -- Load for wrk: wrk ... -s load.lua URL -- CALL KEYS VALUE_BYTES
--- CALL is add or get (Lally and the floor), or one of the others' (webdis, etcd).
+-- CALL is add or get (Lally and the floor), increment, or one of the others' (webdis, etcd).
 
 local function base64(text)
     local alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
@@ -21,6 +21,7 @@ local calls = {
         return "POST", "/add", '{"key":"' .. key .. '","value":"' .. value .. '"}'
     end,
     get = function(key) return "POST", "/get", '{"key":"' .. key .. '"}' end,
+    increment = function(key) return "POST", "/increment", '{"key":"n' .. key:sub(2) .. '"}' end,
     webdis_set = function(key, value) return "GET", "/SET/" .. key .. "/" .. value end,
     webdis_get = function(key) return "GET", "/GET/" .. key end,
     etcd_put = function(key, value)

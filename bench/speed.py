@@ -14,6 +14,7 @@ Needs wrk; redis-server, webdis and etcd are measured if they are installed. All
 import argparse
 import contextlib
 import datetime
+import http.client
 import json
 import os
 import pathlib
@@ -139,7 +140,9 @@ class Lab:
             alive = [json.loads(answers(f"{url}/nodes") or "{}").get("nodes", []) for url in urls]
             return all(len(others) == count - 1 for others in alive)
 
-        return Server(self.stack, scratch, f"nodes-{count}", commands, ports[0][0], ready)
+        server = Server(self.stack, scratch, f"nodes-{count}", commands, ports[0][0], ready)
+        server.urls = [f"http://127.0.0.1:{http}" for http, _ in ports]
+        return server
 
     def redis(self):
         if not shutil.which("redis-server"):
@@ -361,6 +364,41 @@ class Run:
             for count, work in zip(sizes[2:], works[3:]):
                 self.row(f"{count} nodes, cost per replica, relative to three nodes", work.ratio(three) * 3 / count)
 
+    def counters(self):
+        """Each node gets the same load. One of them is the home node; the others send increments there."""
+        for name, count, quorum in [("one node", 1, 1), ("three nodes", 3, 2)]:
+            with self.lab() as lab:
+                nodes, add, increment = lab.nodes(count, quorum), 0, 0
+                for nodes.url in nodes.urls:
+                    works = [Work(call, nodes, call) for call in ("add", "increment")]
+                    in_turn(works, max(2, self.arguments.rounds // count))
+                    add, increment = add + works[0].figure("us"), increment + works[1].figure("us")
+                self.row(f"increment relative to add, {name}", increment / add)
+
+    def maps(self):
+        with self.lab() as lab:
+            connection = http.client.HTTPConnection(lab.nodes(1).url.removeprefix("http://"))
+
+            def milliseconds(method, path, **body):
+                body, began = json.dumps(body).encode(), time.perf_counter()
+                connection.request(method, path, body)
+                response = connection.getresponse()
+                text, took = response.read(), time.perf_counter() - began
+                if response.status != 200 or b'"error"' in text:
+                    sys.exit(f"{path}: {response.status} {text[:300]}")
+                return took * 1e3
+
+            def fill(key, fields):
+                for first in range(0, fields, 1000):
+                    adds = [{"key": key, "member": f"field-{n}", "value": "x" * SMALL} for n in range(first, first + 1000)]
+                    milliseconds("POST", "/batch", operations=[{"add": add} for add in adds])
+
+            fill("small", 1000)
+            reads = [milliseconds("POST", "/members", key="small", limit=1000) for _ in range(1000)]
+            self.row("ms to read a map of 1,000 fields", statistics.median(reads))
+            fill("large", 100_000)
+            self.row("ms to remove a map of 100,000 fields", milliseconds("DELETE", "/remove", key="large"))
+
     def beside(self):
         with self.lab() as lab:
             floor = Work("floor", lab.floor(), "add")
@@ -375,7 +413,7 @@ class Run:
             self.tell(works[3:], floor)
 
 
-SECTIONS = ["small", "nearest", "rate", "always", "memory", "values", "replicas", "beside"]
+SECTIONS = ["small", "nearest", "rate", "always", "memory", "values", "replicas", "counters", "maps", "beside"]
 
 # What each row must reach, by how its name begins. The first that fits counts.
 BOUNDS = [
@@ -392,6 +430,10 @@ BOUNDS = [
     ("bytes per CPU second", ">=", 0.7),
     ("5 nodes", "<=", 1.0),
     ("7 nodes", "<=", 1.0),
+    ("increment relative to add, one node", "<=", 1.3),
+    ("increment relative to add, three nodes", "<=", 1.5),
+    ("ms to read a map", "<=", 1),
+    ("ms to remove a map", "<=", 50),
 ]
 
 

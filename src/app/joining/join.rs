@@ -296,7 +296,10 @@ impl Joining {
         self.announcer.save().await;
         self.announcer.announce_to_all().await;
         // Writes wait until the clocks were compared. After a timeout, they say themselves what is wrong.
-        self.replica.hlc.prepare_before(Instant::now() + FIRST_VERSIONS_TIMEOUT).await.ok();
+        let deadline = Instant::now() + FIRST_VERSIONS_TIMEOUT;
+        if let Err(error) = self.replica.hlc.prepare_before(deadline).await {
+            tracing::info!(%error, "clock bound not logged; the first write tries again");
+        }
         self.lifecycle.advance(LifecycleStage::Serving);
         true
     }

@@ -57,8 +57,10 @@ pub fn judge(run: &Run, hit: Option<&Call>, injury: Option<Injury>) -> Result<Cl
         return Err("it panicked".into());
     }
     let class = class(run, hit, injury)?;
+    // A start writes a clock bound while the node already listens. No client waits for that.
+    let serves = run.listened && !run.end.stderr.contains("clock bound not logged");
     match (hit, injury) {
-        (Some(call), Some(injury)) if !may(class, call, injury, run.listened) => {
+        (Some(call), Some(injury)) if !may(class, call, injury, serves) => {
             Err(format!("{} is not allowed to be {}", call.shown(), class.name()))
         }
         _ => Ok(class),
@@ -117,8 +119,8 @@ fn class(run: &Run, hit: Option<&Call>, injury: Option<Injury>) -> Result<Class,
     }
 }
 
-/// Whether this may come of it, in a node that listened or did not come as far.
-fn may(class: Class, call: &Call, injury: Injury, listened: bool) -> bool {
+/// Whether this may come of it, in a node that serves clients or is still starting.
+fn may(class: Class, call: &Call, injury: Injury, serves: bool) -> bool {
     let paths = &call.paths;
     let about = |ending: &str| paths.iter().any(|path| path.ends_with(ending));
     let is_sync = matches!(call.name.as_str(), "fsync" | "fdatasync");
@@ -135,7 +137,7 @@ fn may(class: Class, call: &Call, injury: Injury, listened: bool) -> bool {
         (Injury::Eio, _) if is_write && is_segment => class == Class::Ended,
         // Nothing is appended: what is behind the end is overwritten.
         (Injury::Enospc, _) if call.name == "pwrite64" => class == Class::Logged,
-        (Injury::Enospc, _) if is_write && is_segment && listened => class == Class::Answered,
+        (Injury::Enospc, _) if is_write && is_segment && serves => class == Class::Answered,
         (Injury::Eio | Injury::Enospc, Class::Unnoticed) => matters_to_nobody(call),
         _ => true,
     }

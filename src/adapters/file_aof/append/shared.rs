@@ -298,7 +298,8 @@ impl Shared {
                 self.allocate(segment, ahead);
             }
             self.put_back(self.state(), batch, &Err(LogError::DiskFull));
-            tracing::warn!(%error, "disk full; refusing writes and removals until there is space");
+            let file = segment.path.display();
+            tracing::warn!(%error, %file, "disk full; refusing writes and removals until there is space");
             return LogError::DiskFull;
         }
         let failed = LogError::Failed(format!("{}: write: {error}", segment.path.display()));

@@ -111,6 +111,7 @@ Examples:
   lally increment visits --member /about
 
 {CODES}"))]
+    #[command(visible_alias = "incr")]
     Increment {
         /// The key.
         key: String,
@@ -311,6 +312,7 @@ mod tests {
         assert_eq!(question(&["remove", "k"]), remove);
         let increment = Question::Increment { key, by: 1, member: None, options, node: node() };
         assert_eq!(question(&["increment", "k"]), increment);
+        assert_eq!(question(&["incr", "k"]), increment);
         for (name, expected) in [
             ("nodes", Question::Nodes(node())),
             ("cluster", Question::Cluster(node())),
