@@ -8,6 +8,7 @@ mod access;
 mod change_ring;
 mod clock;
 mod clock_discipline;
+mod clock_error;
 mod cluster_relation;
 mod compaction;
 mod completeness;
@@ -49,6 +50,7 @@ pub use clock::{ClockDrift, HybridClock, RESERVATION_NS, ReservationNeeded};
 pub use clock_discipline::{
     ClockDiscipline, ClockReading, ClockRound, ClockSample, Correction, exclude_joining_members,
 };
+pub use clock_error::ClockError;
 pub use cluster_relation::ClusterRelation;
 pub use compaction::LogSizes;
 pub use completeness::Completeness;

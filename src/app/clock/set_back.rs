@@ -15,7 +15,7 @@ use crate::app::membership::members::Members;
 use crate::app::repair::anti_entropy::AntiEntropy;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::store_scans::StoreScans;
-use crate::domain::{BucketSet, Key, KeyState, Timestamp, Version};
+use crate::domain::{BucketSet, ClockError, Key, KeyState, Timestamp, Version};
 use crate::ports::{Clock, LogError, LogRecord, OpLog};
 
 use super::hybrid_clock::{DurableHybridClock, Pause};
@@ -36,8 +36,8 @@ pub(crate) struct SetBack {
     pub(crate) hlc: Arc<DurableHybridClock>,
     pub(crate) scans: StoreScans,
     pub(crate) max_drift_ns: u64,
-    /// By how much the clock was set back, in nanoseconds, while there may be entries from the future.
-    pub(crate) unfinished: Mutex<Option<u64>>,
+    /// How far the clock was ahead, while there may be entries from the future.
+    pub(crate) unfinished: Mutex<Option<ClockError>>,
     /// Whether the clock was set back since values were checked for having expired too early.
     pub(crate) was_ahead: AtomicBool,
 }
@@ -79,8 +79,37 @@ impl SetBack {
         self.correct(-by_ns.cast_signed());
         // From here on nothing enters that is ahead of the right time.
         self.hlc.set_back(self.clock.now());
-        *self.unfinished.lock() = Some(by_ns);
+        let clock_error = self.estimate_error(by_ns).await;
+        *self.unfinished.lock() = Some(clock_error);
         self.finish().await;
+    }
+
+    /// Finds out how far ahead the entries from the future are. Costs a scan of all keys.
+    async fn estimate_error(&self, measured_ns: u64) -> ClockError {
+        let (now, horizon) = (self.clock.now(), self.replica.horizon());
+        let latest = now.plus_nanos(self.max_drift_ns);
+        let mut last_right = if horizon <= now { horizon } else { Timestamp::ZERO };
+        let mut wrong = Vec::new();
+        let keys = self.scans.keys_in(self.replica.store(), BucketSet::all()).await;
+        for chunk in keys.chunks(CHUNK_ENTRIES) {
+            for key in chunk {
+                wrong.extend(key.share().map(|share| share.begun).filter(|begun| *begun > latest));
+                for version in self.replica.read(key).entries().map(|entry| entry.version) {
+                    if version.timestamp > latest {
+                        wrong.push(version.timestamp);
+                    } else if version.node == self.hlc.node() {
+                        // Entries of other nodes may have arrived after the wrong ones were written.
+                        last_right = last_right.max(version.timestamp);
+                    }
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+        // The measured error holds since this start, also for timestamps that the right time has passed meanwhile.
+        let running = self.clock.reading().settled_for.unwrap_or_default();
+        let running_ns = u64::try_from(running.as_nanos()).unwrap_or(u64::MAX);
+        let started = Timestamp::from_nanos(now.as_nanos().saturating_sub(running_ns));
+        ClockError::estimate(measured_ns, wrong, last_right.min(started), now)
     }
 
     /// Repairs what happened while the clock was ahead, if anything is left. Values that were freed too early are sent
@@ -93,9 +122,9 @@ impl SetBack {
                 self.compare_with_all();
             }
         }
-        let unfinished = *self.unfinished.lock();
-        let Some(by_ns) = unfinished else { return };
-        match self.restamp(by_ns).await {
+        let unfinished = self.unfinished.lock().clone();
+        let Some(clock_error) = unfinished else { return };
+        match self.restamp(&clock_error).await {
             // A write that was stamped earlier may still arrive, so this continues until
             // nothing is found.
             Ok(0) => *self.unfinished.lock() = None,
@@ -115,7 +144,7 @@ impl SetBack {
         }
     }
 
-    async fn restamp(&self, by_ns: u64) -> Result<u64, LogError> {
+    async fn restamp(&self, clock_error: &ClockError) -> Result<u64, LogError> {
         let now = self.clock.now();
         if self.replica.horizon() > now {
             self.replica.uncertify().await?;
@@ -137,7 +166,7 @@ impl SetBack {
                 }
             }
             restamped += ahead.len() as u64;
-            self.replica.restamp(ahead, by_ns).await?;
+            self.replica.restamp(ahead, clock_error).await?;
             tokio::task::yield_now().await;
         }
         // The earlier bounds came from a clock that was ahead.

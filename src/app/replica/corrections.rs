@@ -1,6 +1,6 @@
 //! Takes entries out of this node, or corrects their timestamps.
 
-use crate::domain::{Entry, Key, KeyChange, KeyedEntry, ShareId, Timestamp, Version};
+use crate::domain::{ClockError, Entry, Key, KeyChange, KeyedEntry, ShareId, Version};
 use crate::ports::{Clock, LogError, LogRecord};
 
 use super::replica::Replica;
@@ -21,18 +21,16 @@ impl Replica {
         Ok(())
     }
 
-    /// Corrects the timestamps of these versions, durably. They come from a clock that was this much ahead.
+    /// Corrects the timestamps of these versions, durably. They come from a clock that was ahead.
     pub(crate) async fn restamp(
         &self,
         versions: Vec<(Key, Version)>,
-        ahead_ns: u64,
+        error: &ClockError,
     ) -> Result<(), LogError> {
         if versions.is_empty() {
             return Ok(());
         }
-        let right = |version: &Version| {
-            Timestamp::from_nanos(version.timestamp.as_nanos().saturating_sub(ahead_ns))
-        };
+        let right = |version: &Version| error.corrected(version.timestamp);
         let record = |(key, version): &(Key, Version)| LogRecord::Restamped {
             key: key.clone(),
             version: *version,
@@ -49,7 +47,7 @@ impl Replica {
             let Some(share) = share else { return Some(KeyedEntry::new(key.clone(), entry)) };
             // When it was begun is a part of its key, so it moves to another one. If several nodes did that, each with its
             // own idea of the time, it would count more than once. The others get it from the node that counts in it.
-            let begun = Timestamp::from_nanos(share.begun.as_nanos().saturating_sub(ahead_ns));
+            let begun = error.corrected(share.begun);
             let key = key.cell().with_share(ShareId { begun, ..share });
             (share.node == self.hlc.node()).then(|| KeyedEntry::new(key, entry))
         };

@@ -216,12 +216,13 @@ fn report(outcomes: &[Outcome], time: Duration) -> String {
     let total: usize = outcomes.iter().map(|o| o.history.operations.len()).sum();
     let broken = outcomes.iter().filter(|o| !o.broken.is_empty()).count();
     let mut out = format!(
-        "# Faults, {date}\n\nRevision {}, debug build, {} cores. {} runs of {} s of faults with {NODES} \
+        "# Faults, {date}\n\nRevision {}, {}, {} cores. {} runs of {} s of faults with {NODES} \
          nodes and {} clients: {total} operations, {broken} runs with a broken promise. What is done \
          and what is checked: [docs/faults.md](../faults.md).\n\n\
          | seed | operations | ok | refused | unknown | faults | slowest answer (ms) | equal after (ms) \
          | verdict |\n|---|---|---|---|---|---|---|---|---|\n",
         results::revision(),
+        results::build(),
         results::cores(),
         outcomes.len(),
         time.as_secs(),

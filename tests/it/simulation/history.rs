@@ -14,6 +14,9 @@ use super::world::{Restamped, Seen, Site};
 /// How much longer than its timeout a request may take.
 pub const LATENESS: Duration = Duration::from_millis(250);
 
+/// Timestamps that are further apart come from clocks with different errors: no simulation writes for so long.
+const OTHER_ERROR_NS: u64 = 300_000_000_000;
+
 /// Everything recorded of one simulation.
 #[derive(Debug, Clone, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "what happened, in any combination")]
@@ -175,15 +178,14 @@ fn works_on_too(other: &Op, op: &Op) -> bool {
 
 impl Evidence {
     /// The same with every version under the timestamp that it had in the end. Versions that were replaced
-    /// before, on that node alone, were as far ahead.
+    /// before, on that node alone, were as far ahead, unless they are from an earlier start with another error.
     pub fn with_right_times(mut self, restamped: &[Restamped]) -> Self {
         let mut wrong = Vec::new();
         for Restamped { site, key, version, timestamp } in restamped {
-            let ahead_ns = version.timestamp.nanos_after(*timestamp);
             let from = Version::new(*timestamp, NodeId::new(u64::MAX));
             let before = self.seen.range((key.clone(), from)..=(key.clone(), *version));
             let is_ahead = |version: &Version, seen: &Seen| {
-                version.timestamp.nanos_after(*timestamp) > ahead_ns / 2
+                version.timestamp.nanos_after(*timestamp) > OTHER_ERROR_NS
                     && seen.sites.iter().all(|other| other == site)
             };
             let ahead: Vec<Version> = before
@@ -191,7 +193,13 @@ impl Evidence {
                 .map(|((_, old), _)| *old)
                 .collect();
             for old in ahead {
-                let right = Timestamp::from_nanos(old.timestamp.as_nanos() - ahead_ns);
+                let logged = |version| self.seen[&(key.clone(), version)].first;
+                let passed = logged(*version).saturating_sub(logged(old));
+                let passed_ns = u64::try_from(passed.as_nanos()).unwrap();
+                let before_ns = version.timestamp.nanos_after(old.timestamp);
+                let is_same_error = before_ns < passed_ns + OTHER_ERROR_NS;
+                let before_ns = if is_same_error { before_ns } else { passed_ns };
+                let right = Timestamp::from_nanos(timestamp.as_nanos() - before_ns);
                 self.rename(key, old, right);
                 wrong.push((key.clone(), old));
             }

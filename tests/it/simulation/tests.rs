@@ -138,6 +138,12 @@ fn one_seed() {
     }
 }
 
+/// In this seed, a node that is cut off starts with a clock that is an hour ahead, and then eleven days.
+#[test]
+fn writes_under_two_different_wrong_clocks_are_kept() {
+    runner::run(1_628, TAIL).unwrap_or_else(|failed| panic!("{}", failed.report()));
+}
+
 #[test]
 fn the_same_seed_is_the_same_world() {
     for seed in 1..=8 {

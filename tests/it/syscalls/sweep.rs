@@ -216,12 +216,13 @@ fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> 
 fn report(targets: &[Target], results: &Results, unreached: &[String], jobs: usize) -> String {
     let Results { broken, astray, .. } = results;
     let mut out = format!(
-        "# Every system call, {}\n\nRevision {}, debug build, {} cores, {}. {} calls of {} traced \
+        "# Every system call, {}\n\nRevision {}, {}, {} cores, {}. {} calls of {} traced \
          scripts; {jobs} runs with one injury each: {} broke a promise, {} hit another call than \
          was aimed at, {} calls could not be singled out. What is done and what may come of \
          it: [docs/durability.md](../durability.md#every-system-call).\n\n",
         results::date(),
         results::revision(),
+        results::build(),
         results::cores(),
         tracer(),
         targets.len(),
