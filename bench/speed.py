@@ -368,12 +368,13 @@ class Run:
         """Each node gets the same load. One of them is the home node; the others send increments there."""
         for name, count, quorum in [("one node", 1, 1), ("three nodes", 3, 2)]:
             with self.lab() as lab:
-                nodes, add, increment = lab.nodes(count, quorum), 0, 0
-                for nodes.url in nodes.urls:
-                    works = [Work(call, nodes, call) for call in ("add", "increment")]
-                    in_turn(works, max(2, self.arguments.rounds // count))
-                    add, increment = add + works[0].figure("us"), increment + works[1].figure("us")
-                self.row(f"increment relative to add, {name}", increment / add)
+                nodes, ratios = lab.nodes(count, quorum), []
+                for url in nodes.urls:
+                    nodes.url = url
+                    add, increment = Work("add", nodes, "add"), Work("increment", nodes, "increment")
+                    in_turn([add, increment], max(2, self.arguments.rounds // count))
+                    ratios.append(increment.ratio(add))
+                self.row(f"increment relative to add, {name}", statistics.mean(ratios))
 
     def maps(self):
         with self.lab() as lab:

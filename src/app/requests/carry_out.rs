@@ -236,12 +236,16 @@ fn run(
             Ok(Outcome::default())
         }
         Work::Action(key, HomeAction::Increment(by)) => {
-            if data.get(key).is_none() {
+            let (before, now) = (data.view(key), data.now);
+            let exists = before.found(key, || now).is_some();
+            if !exists {
                 data.check_type(key, KeyType::Map)?;
             }
             let number = data.increment(key, *by)?;
             let (value, timestamp) = (Some(Value::new(number.to_string())), data.last_written());
-            let expires = data.expires(&key.whole());
+            // Only a new counter can begin a new life of its key.
+            let expires = if exists { before.until() } else { data.expires(&key.whole()) };
+            let expires = expires.filter(|until| *until > now);
             Ok(Outcome { value, timestamp, expires, ..Outcome::default() })
         }
         Work::Action(key, HomeAction::Write(content, condition)) => {
