@@ -148,7 +148,7 @@ large-log: ## Compact a log of 1,000,000 keys under load, and compare it with Re
 # Needs wrk and python3; with redis-server, webdis and etcd-server beside it, if they are installed.
 # See docs/performance.md. OPTIONS, for example: --only small --node-option=--worker-threads=1
 .PHONY: speed
-speed: ## Compare nodes and clusters with the bare HTTP stack in three runs of five minutes, with a dated result
+speed: ## Compare nodes and clusters with the bare HTTP stack in three runs of eight minutes, with a dated result
 	$(CARGO) build --profile dist --bin lally --example floor
 	bench/speed.py --out docs/results/speed-$$(date -u +%F).md $(OPTIONS)
 
