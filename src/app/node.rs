@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
+use crate::app::clock::clock_corrector::ClockCorrector;
 use crate::app::clock::clock_skew::ClockSkew;
 use crate::app::clock::hybrid_clock::DurableHybridClock;
 use crate::app::clock::node_clock::NodeClock;
-use crate::app::clock::set_back::SetBack;
 use crate::app::hooks::chain::HookChain;
 use crate::app::joining::announcer::Announcer;
 use crate::app::joining::join::Joining;
@@ -178,7 +178,7 @@ impl Node {
             tasks: tasks.clone(),
             peer_timeout: settings.peer_timeout,
         });
-        let set_back = SetBack {
+        let corrector = ClockCorrector {
             members: Arc::clone(&members),
             replica: Arc::clone(&replica),
             anti_entropy: Arc::clone(&anti_entropy),
@@ -194,7 +194,7 @@ impl Node {
             Arc::clone(&members),
             Arc::clone(&parts.transport),
             (Arc::clone(&clock), hlc),
-            set_back,
+            corrector,
             settings.max_clock_drift,
         ));
         let compactor =

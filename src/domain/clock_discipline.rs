@@ -18,7 +18,7 @@
 //!
 //! A clock can jump forwards. It must not jump back while others hold newer versions, so a whole cluster that
 //! is ahead of the right time slows down instead. A single node that is far ahead of its cluster does jump
-//! back, and gives its entries from the future new timestamps (`app/clock/set_back.rs`).
+//! back, and gives its entries from the future new timestamps (`app/clock/clock_corrector.rs`).
 //!
 //! The offset of another clock is measured as by Cristian, "Probabilistic clock synchronization" (1989):
 //! against the middle of the round trip, with half of the round trip as the error.
@@ -200,7 +200,9 @@ impl ClockDiscipline {
             return Correction::by(offset);
         }
         match self.most_system_clocks(round) {
-            Some(offset) if !self.is_near(offset, 0) => self.doubt(offset, round.uptime),
+            Some(offset) if !self.is_near(offset, 0) => {
+                self.correct_large_offset(offset, round.uptime)
+            }
             _ => {
                 self.doubted = None;
                 let near = self.is_near(deviation, 0);
@@ -243,7 +245,7 @@ impl ClockDiscipline {
     }
 
     /// Most system clocks show a time with this offset, which is far away.
-    fn doubt(&mut self, offset: i64, uptime: Duration) -> Correction {
+    fn correct_large_offset(&mut self, offset: i64, uptime: Duration) -> Correction {
         let since = match self.doubted {
             Some((before, since)) if self.is_near(offset.saturating_sub(before), 0) => since,
             _ => uptime,

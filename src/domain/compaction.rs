@@ -27,7 +27,7 @@ impl LogSizes {
     }
 
     /// Whether this much free space is too little for the copy that a compaction writes.
-    pub const fn is_too_much_for(self, free_bytes: u64) -> bool {
+    pub const fn lacks_space_to_compact(self, free_bytes: u64) -> bool {
         self.live_bytes() > free_bytes
     }
 
@@ -45,7 +45,7 @@ mod tests {
     fn the_copy_takes_as_much_as_what_is_held_whatever_the_length_of_the_log() {
         let weight = LogSizes { log_bytes: 1 << 40, entries: 10, payload_bytes: 1_000 };
         assert_eq!(weight.live_bytes(), 1_480);
-        assert!(weight.is_too_much_for(1_479) && !weight.is_too_much_for(1_480));
+        assert!(weight.lacks_space_to_compact(1_479) && !weight.lacks_space_to_compact(1_480));
     }
 
     fn is_due(log_bytes: u64, entries: u64, payload_bytes: u64) -> bool {

@@ -12,8 +12,8 @@
 //! 1. The newer entry of a register replaces the older one.
 //! 2. An own entry *covers* the lifetime and all parts that are not newer. So a write or a removal of the key replaces
 //!    everything that the key held. An entry of a member covers the shares of that member in the same way.
-//! 3. When a key has expired, everything in it is dead that is older than the end. What is added later begins a new
-//!    life.
+//! 3. When a key expires, everything that was written to it before expires too. A later write creates the key again: it
+//!    begins a new *life*.
 //!
 //! No merge reads a clock. Expiry is decided when somebody reads the key, from entries that all replicas have. So
 //! replicas never disagree about it for longer than their clocks do, and an extension that arrives late still counts.
@@ -46,7 +46,12 @@ pub enum KeyChange {
 impl KeyChange {
     /// The own entry of a key with this life, or the entry of this part, after its value was freed or lost. `None` if that
     /// changes nothing.
-    pub fn revalued(&self, life: Life, part: Option<&Key>, entry: &Entry) -> Option<Entry> {
+    pub fn free_or_mark_lost(
+        &self,
+        life: Life,
+        part: Option<&Key>,
+        entry: &Entry,
+    ) -> Option<Entry> {
         let (at, frees) = match self {
             Self::Free { through } => (*through, true),
             Self::Lose { after } => (*after, false),
@@ -143,7 +148,7 @@ impl KeyState {
         let lifetime = self.lifetime.max(other.lifetime).filter(is_current);
         let mut merged = Self { own, lifetime, parts: self.parts, through: None };
         if merged.parts.is_empty() && other.parts.is_empty() {
-            merged.through = nearer(self.through, other.through);
+            merged.through = earlier_page_end(self.through, other.through);
             return merged;
         }
         for (key, entry) in other.parts {
@@ -152,7 +157,7 @@ impl KeyState {
         }
         merged.drop_covered_parts();
         // Behind that member, one of the two may lack something.
-        if let Some(through) = nearer(self.through, other.through) {
+        if let Some(through) = earlier_page_end(self.through, other.through) {
             merged.parts.retain(|key, _| *key <= through || key.is_share_of(&through));
             merged.through = Some(through);
         }
@@ -187,14 +192,14 @@ impl KeyState {
         let is_extended = after.lifetime.is_some() && after.lifetime != before;
         // Without a clock, only an earlier life is known to be over.
         let lose = KeyChange::Lose { after: Timestamp::ZERO };
-        let extended = is_extended.then(|| after.revalued(&lose));
+        let extended = is_extended.then(|| after.free_or_mark_lost(&lose));
         extended.flatten().unwrap_or(after)
     }
 
     /// The state after this change. `None` if it changes nothing.
     pub fn changed(&self, change: &KeyChange) -> Option<Self> {
         match *change {
-            KeyChange::Free { .. } | KeyChange::Lose { .. } => self.revalued(change),
+            KeyChange::Free { .. } | KeyChange::Lose { .. } => self.free_or_mark_lost(change),
             KeyChange::Expunge(version) => self.without(version),
             KeyChange::Restamp(version, timestamp) => {
                 let mut entry = self.entries().find(|entry| entry.version == version)?.clone();
@@ -222,14 +227,14 @@ impl KeyState {
     }
 
     /// Frees or loses the values of the own entry and the parts. `None` if none changes.
-    fn revalued(&self, change: &KeyChange) -> Option<Self> {
+    fn free_or_mark_lost(&self, change: &KeyChange) -> Option<Self> {
         let (life, mut after) = (self.life(), self.clone());
         let mut is_changed = false;
         let own = after.own.iter_mut().map(|own| (None, own));
         for (part, entry) in
             own.chain(after.parts.iter_mut().map(|(key, entry)| (Some(key), entry)))
         {
-            if let Some(now) = change.revalued(life, part, entry) {
+            if let Some(now) = change.free_or_mark_lost(life, part, entry) {
                 (*entry, is_changed) = (now, true);
             }
         }
@@ -383,7 +388,7 @@ impl KeyState {
 }
 
 /// The page that ends first; `None` if both are complete.
-fn nearer(a: Option<Key>, b: Option<Key>) -> Option<Key> {
+fn earlier_page_end(a: Option<Key>, b: Option<Key>) -> Option<Key> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),
         (a, b) => a.or(b),

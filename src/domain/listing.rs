@@ -51,7 +51,7 @@ impl FromStr for Cursor {
 
 /// The text is no cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a cursor is the \"next\" of an earlier page")]
+#[error("invalid cursor; use the \"next\" field of the previous page")]
 pub struct InvalidCursor;
 
 /// Some keys of a listing.

@@ -129,7 +129,7 @@ impl Start {
 
 impl RoundSummary {
     /// Whether a joined member has data for which this node has no disk space.
-    pub fn is_outgrown(&self) -> bool {
+    pub fn lacks_disk_space(&self) -> bool {
         self.answered.iter().any(|contact| contact.phase == Phase::Joined && contact.no_space)
     }
 }
@@ -163,14 +163,14 @@ impl RoundSummary {
     }
 
     /// Those of them that cannot reach this node.
-    pub fn unreaching(&self) -> impl Iterator<Item = NodeId> {
+    pub fn unable_to_reach_me(&self) -> impl Iterator<Item = NodeId> {
         self.callers().filter(|contact| !contact.reaches_me).map(|contact| contact.id)
     }
 
     /// Whether enough members reach this node. At first, all that answered must reach it. After a while, half
     /// of them are enough: the fault may lie with one of the others, not with this node.
     fn is_reached(&self) -> bool {
-        let (all, missing) = (self.callers().count(), self.unreaching().count());
+        let (all, missing) = (self.callers().count(), self.unable_to_reach_me().count());
         missing == 0 || (self.wait_timed_out && 2 * missing <= all)
     }
 }
@@ -343,7 +343,7 @@ mod tests {
             let full = Contact { no_space: true, ..contact(9, phase, false) };
             for wait_timed_out in [false, true] {
                 let round = RoundSummary { wait_timed_out, ..round(&[full]) };
-                assert_eq!(round.is_outgrown(), phase == Phase::Joined);
+                assert_eq!(round.lacks_disk_space(), phase == Phase::Joined);
                 assert!(Start::Resume.is_complete(ME, &round));
                 let nobody_serves = phase == Phase::Joining && wait_timed_out;
                 assert_eq!(Start::Return.is_complete(ME, &round), nobody_serves);

@@ -124,7 +124,7 @@ impl HomeAnswer {
 pub enum Refusal {
     /// The key holds something else than the call is for.
     #[error(
-        "the key holds something else: a value, a map and a set have different calls; to replace it, add a value without a member, or remove the key"
+        "the key holds the wrong type for this operation; to change its type, remove the key or overwrite it with a plain value"
     )]
     WrongType,
     /// The value cannot be incremented.
@@ -140,7 +140,9 @@ pub enum Refusal {
     #[error("the key has as many members as a key may have; spread them over several keys")]
     TooManyMembers,
     /// The call or its reply is longer than [`HomeCall::MAX_BYTES`].
-    #[error("the request or its reply has more than 16 MiB; nothing was changed; do less at once")]
+    #[error(
+        "the request or its reply exceeds 16 MiB; nothing was changed; split it into smaller requests"
+    )]
     TooLong,
 }
 

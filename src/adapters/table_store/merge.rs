@@ -154,7 +154,7 @@ impl TableStore {
     pub(super) fn revalue(&self, table: &mut Table, key: Hashed<'_>, change: &KeyChange) -> bool {
         let before = table.read(key.1);
         let life = before.life();
-        let own = before.own.as_ref().and_then(|own| change.revalued(life, None, own));
+        let own = before.own.as_ref().and_then(|own| change.free_or_mark_lost(life, None, own));
         let mut is_changed = own.is_some();
         if is_changed {
             let after = KeyState { own, ..before.clone() };
@@ -167,7 +167,7 @@ impl TableStore {
         let concerned = if frees { &group.live } else { &group.dead };
         let changes = concerned.iter().filter_map(|part| {
             let entry = table.own.get(part)?;
-            Some((part.clone(), change.revalued(life, Some(part), entry)?))
+            Some((part.clone(), change.free_or_mark_lost(life, Some(part), entry)?))
         });
         for (part, after) in changes.collect::<Vec<_>>() {
             let Some(entry) = table.own.get_mut(&part) else { continue };

@@ -17,9 +17,9 @@ use crate::domain::{
 };
 use crate::ports::{Clock, Peer, PeerTransport};
 
+use super::clock_corrector::ClockCorrector;
 use super::hybrid_clock::{DurableHybridClock, Pause};
 use super::node_clock::NodeClock;
-use super::set_back::SetBack;
 
 /// How often the members are asked.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -36,7 +36,7 @@ pub(crate) struct ClockSkew {
     transport: Arc<dyn PeerTransport>,
     clock: Arc<NodeClock>,
     hlc: Arc<DurableHybridClock>,
-    set_back: SetBack,
+    corrector: ClockCorrector,
     max_drift_ns: u64,
     /// The offset of each system clock from this node's, in nanoseconds, for the members that answered last.
     offsets: Mutex<Vec<(NodeId, i64)>>,
@@ -47,12 +47,12 @@ impl ClockSkew {
         members: Arc<Members>,
         transport: Arc<dyn PeerTransport>,
         (clock, hlc): (Arc<NodeClock>, Arc<DurableHybridClock>),
-        set_back: SetBack,
+        corrector: ClockCorrector,
         max_drift: Duration,
     ) -> Self {
         let max_drift_ns = u64::try_from(max_drift.as_nanos()).unwrap_or(u64::MAX);
         let offsets = Mutex::default();
-        Self { members, transport, clock, hlc, set_back, max_drift_ns, offsets }
+        Self { members, transport, clock, hlc, corrector, max_drift_ns, offsets }
     }
 
     /// Makes writes wait until [`run`](Self::run) has compared the clocks for the first time.
@@ -91,7 +91,7 @@ impl ClockSkew {
             self.clock.expect_jump(discipline.expected_jump_ns(self.clock.uptime()));
             self.carry_out(correction, until_compared.take()).await;
             self.clock.settle();
-            was_right = self.tell(was_right);
+            was_right = self.log_clock_status(was_right);
             let is_unknown = !is_alone && samples.is_empty();
             tokio::time::sleep(if is_unknown { ASK_AGAIN } else { POLL_INTERVAL }).await;
         }
@@ -106,13 +106,13 @@ impl ClockSkew {
     async fn carry_out(&self, correction: Correction, pause: Option<Pause>) {
         match correction {
             Correction::Slew(by_ns) => self.clock.correct(by_ns),
-            Correction::Step(by_ns) => self.set_back.step(by_ns),
+            Correction::Step(by_ns) => self.corrector.step(by_ns),
             Correction::SetBack(by_ns) => {
                 tracing::warn!(by_ms = by_ns / 1_000_000, "node clock set back");
-                self.set_back.begin(by_ns, pause).await;
+                self.corrector.begin(by_ns, pause).await;
             }
         }
-        self.set_back.finish().await;
+        self.corrector.finish().await;
     }
 
     async fn ask_all(&self, peers: Vec<Peer>) -> Vec<ClockSample> {
@@ -133,7 +133,7 @@ impl ClockSkew {
     }
 
     /// Logs when the system clock becomes wrong, and when it is right again. Returns whether it is.
-    fn tell(&self, was_right: bool) -> bool {
+    fn log_clock_status(&self, was_right: bool) -> bool {
         let ahead_ns = self.clock.reading().deviation_ns();
         let is_right = ahead_ns.unsigned_abs() <= self.max_drift_ns;
         if was_right && !is_right {

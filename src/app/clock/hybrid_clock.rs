@@ -24,7 +24,7 @@ pub(crate) struct DurableHybridClock {
     /// Held while a bound is made durable, so that a burst of writes appends only one.
     reserving: Arc<tokio::sync::Mutex<()>>,
     /// When this process began to count, in nanoseconds; 0 if it has not, or if the clock was set back since.
-    counting_since: AtomicU64,
+    counter_epoch: AtomicU64,
 }
 
 /// No timestamps are issued until this is dropped.
@@ -39,8 +39,8 @@ impl DurableHybridClock {
     ) -> Self {
         let max_drift_ns = u64::try_from(max_drift.as_nanos()).unwrap_or(u64::MAX);
         let clock = Mutex::new(HybridClock::new(max_drift_ns));
-        let counting_since = AtomicU64::new(0);
-        Self { me, clock, time, log, reserving: Arc::default(), counting_since }
+        let counter_epoch = AtomicU64::new(0);
+        Self { me, clock, time, log, reserving: Arc::default(), counter_epoch }
     }
 
     /// The node that issues the versions.
@@ -55,11 +55,12 @@ impl DurableHybridClock {
             Ok(stamp) => Ok(stamp),
             // Boxed because it is rare. A timer is large, and its alignment makes every future that
             // contains one expensive to allocate.
-            Err(_) => {
-                Box::pin(tokio::time::timeout_at(deadline, self.reserve_and(|| self.try_stamp())))
-                    .await
-                    .unwrap_or(Err(LogError::Overloaded))
-            }
+            Err(_) => Box::pin(tokio::time::timeout_at(
+                deadline,
+                self.retry_with_reservation(|| self.try_stamp()),
+            ))
+            .await
+            .unwrap_or(Err(LogError::Overloaded)),
         }
     }
 
@@ -72,7 +73,8 @@ impl DurableHybridClock {
         if check().is_ok() {
             return Ok(());
         }
-        let reserving = Box::pin(tokio::time::timeout_at(deadline, self.reserve_and(check)));
+        let reserving =
+            Box::pin(tokio::time::timeout_at(deadline, self.retry_with_reservation(check)));
         reserving.await.unwrap_or(Err(LogError::Overloaded))
     }
 
@@ -82,7 +84,7 @@ impl DurableHybridClock {
     }
 
     /// Makes bounds durable until this succeeds.
-    async fn reserve_and<T>(
+    async fn retry_with_reservation<T>(
         &self,
         issue: impl Fn() -> Result<T, Timestamp>,
     ) -> Result<T, LogError> {
@@ -126,16 +128,16 @@ impl DurableHybridClock {
     }
 
     /// Shares of counters that were begun later, by this node, are from this process.
-    pub(crate) fn counting_since(&self) -> Option<Timestamp> {
-        let since = self.counting_since.load(Ordering::Acquire);
+    pub(crate) fn counter_epoch(&self) -> Option<Timestamp> {
+        let since = self.counter_epoch.load(Ordering::Acquire);
         (since > 0).then(|| Timestamp::from_nanos(since))
     }
 
     /// This process begins to count at this time, unless it has begun before. Returns when.
-    pub(crate) fn count_since(&self, since: Timestamp) -> Timestamp {
+    pub(crate) fn init_counter_epoch(&self, since: Timestamp) -> Timestamp {
         let mine = since.as_nanos();
         let before =
-            self.counting_since.compare_exchange(0, mine, Ordering::AcqRel, Ordering::Acquire);
+            self.counter_epoch.compare_exchange(0, mine, Ordering::AcqRel, Ordering::Acquire);
         Timestamp::from_nanos(before.err().unwrap_or(mine))
     }
 
@@ -179,7 +181,7 @@ impl DurableHybridClock {
     /// Sets the clock back to this time, during a [`pause`](Self::pause).
     pub(crate) fn set_back(&self, to: Timestamp) {
         self.clock.lock().set_back(to);
-        self.counting_since.store(0, Ordering::Release);
+        self.counter_epoch.store(0, Ordering::Release);
     }
 
     /// The version of the next write, or the bound that must be made durable first.

@@ -25,7 +25,7 @@ pub(crate) fn report_space(log: &FileAof, held: &NodeStats) {
     let log_sizes = held.log.log_sizes(&held.store);
     let Some(free_bytes) = log.free_bytes() else { return };
     let (log_bytes, compaction_bytes) = (log_sizes.log_bytes, log_sizes.live_bytes());
-    if log_sizes.is_too_much_for(free_bytes) {
+    if log_sizes.lacks_space_to_compact(free_bytes) {
         tracing::warn!(
             free_bytes,
             compaction_bytes,

@@ -280,7 +280,7 @@ impl Joining {
     /// Waits a moment for the calls of those that answered, and records who has called.
     async fn wait_for_calls(&self, round_summary: &mut RoundSummary) {
         let reachability = &self.announcer.reachability;
-        reachability.wait_for_calls(&round_summary.unreaching().collect()).await;
+        reachability.wait_for_calls(&round_summary.unable_to_reach_me().collect()).await;
         for contact in &mut round_summary.answered {
             contact.reaches_me = reachability.is_called_by(contact.id);
         }
@@ -306,16 +306,18 @@ impl Joining {
 
     fn report(&self, round: &Round, round_summary: &RoundSummary, generation: u64) {
         let me = self.members.view().me().clone();
-        let unreaching = round_summary.unreaching().filter_map(|id| round.answered.get(&id));
-        let unreaching: Vec<_> = unreaching.map(|member| member.grpc_addr.as_str()).collect();
+        let unable_to_reach_me =
+            round_summary.unable_to_reach_me().filter_map(|id| round.answered.get(&id));
+        let unable_to_reach_me: Vec<_> =
+            unable_to_reach_me.map(|member| member.grpc_addr.as_str()).collect();
         let state = match (round.answered.len(), round_summary.silent_members) {
-            _ if round_summary.is_outgrown() => {
+            _ if round_summary.lacks_disk_space() => {
                 "the disk is full; requests are forwarded to other members until there is space"
                     .to_owned()
             }
-            _ if !unreaching.is_empty() => format!(
+            _ if !unable_to_reach_me.is_empty() => format!(
                 "members {} cannot reach this node at {}; check --advertise-addr",
-                unreaching.join(", "),
+                unable_to_reach_me.join(", "),
                 me.grpc_addr
             ),
             (0, _) => "no member answered".to_owned(),
@@ -328,7 +330,7 @@ impl Joining {
         tracing::warn!(reason = why, "not ready yet, trying again");
         self.lifecycle.advance(if !joins {
             LifecycleStage::CatchingUp(why)
-        } else if round_summary.is_outgrown() {
+        } else if round_summary.lacks_disk_space() {
             LifecycleStage::Relaying { why, generation }
         } else {
             LifecycleStage::Joining(why)

@@ -1,4 +1,4 @@
-//! What happens when it is the turn of calls at the home node: all of them run, and the log gets what they have written.
+//! Runs the calls that are queued at the home node, and appends their writes to the log together.
 
 use std::sync::Arc;
 
@@ -124,14 +124,14 @@ impl HomeCalls {
     async fn try_together(self: &Arc<Self>, calls: &[Waiting]) -> Result<Vec<TurnResult>, Failure> {
         let deadlines = calls.iter().map(|call| call.deadline);
         let deadline = deadlines.max().unwrap_or_else(Instant::now);
-        let counting_since = self.counting_since(deadline).await?;
+        let counter_epoch = self.counter_epoch(deadline).await?;
         // In a cluster, a reply may have to go to another node.
         let is_alone = self.members.view().peers().next().is_none();
         let max_reply_bytes = if is_alone { usize::MAX } else { HomeCall::MAX_BYTES };
         let results = loop {
             self.hlc.prepare_before(deadline).await.map_err(|error| ClientError::from(&error))?;
             let limits = self.live.limits();
-            let mut data = StoreTransaction::new(&self.replica, limits, counting_since);
+            let mut data = StoreTransaction::new(&self.replica, limits, counter_epoch);
             let results: Vec<_> = calls
                 .iter()
                 .map(|call| {
@@ -189,12 +189,14 @@ impl HomeCalls {
     }
 
     /// Shares that were begun later are from this process, and it may continue them.
-    async fn counting_since(&self, deadline: Instant) -> Result<Timestamp, ClientError> {
-        if let Some(since) = self.hlc.counting_since() {
+    async fn counter_epoch(&self, deadline: Instant) -> Result<Timestamp, ClientError> {
+        if let Some(since) = self.hlc.counter_epoch() {
             return Ok(since);
         }
         let version = self.hlc.stamp_before(deadline).await;
-        Ok(self.hlc.count_since(version.map_err(|error| ClientError::from(&error))?.timestamp))
+        Ok(self
+            .hlc
+            .init_counter_epoch(version.map_err(|error| ClientError::from(&error))?.timestamp))
     }
 
     fn replicate(

@@ -1,9 +1,9 @@
 //! Calls that depend on what other clients wrote a moment ago: increments, conditional writes, changes of expiry, and
 //! programs.
 //!
-//! The node that a client calls forwards them to the home node of the data ([`home_nodes`]). There they are carried out one
-//! after the other, each on what the one before has left (`carry_out`). What they write goes to the log of that node
-//! first, and then to the other replicas, while the next calls already have their turn.
+//! The node that a client calls forwards them to the home node of the data ([`home_nodes`]). The home node runs them
+//! one at a time, and each call sees the writes of the previous one (`carry_out`). What they write goes to the log of
+//! that node first, and then to the other replicas, while the next calls already have their turn.
 //!
 //! A counter consists of shares. A node adds to shares of its own only, and begins new ones after a restart, since other
 //! nodes may have later versions of the old ones than its log. So no increment is lost, and none counts twice.
@@ -53,7 +53,7 @@ pub(crate) struct HomeCalls {
 }
 
 /// What came of asking one node to carry out a call.
-enum Asked {
+enum HomeCallOutcome {
     Answered(HomeResult),
     /// It may lack data, so others are asked first.
     Behind,
@@ -81,9 +81,9 @@ impl HomeCalls {
             for node in nodes {
                 let call = (work.clone(), quorum, is_last_resort);
                 match self.ask_node(node, call, deadline, trace).await {
-                    Asked::Answered(answer) => return answer,
-                    Asked::Behind => behind.push(node),
-                    Asked::Failed(error) => refused = error.unwrap_or(refused),
+                    HomeCallOutcome::Answered(answer) => return answer,
+                    HomeCallOutcome::Behind => behind.push(node),
+                    HomeCallOutcome::Failed(error) => refused = error.unwrap_or(refused),
                 }
             }
             nodes = behind;
@@ -97,40 +97,42 @@ impl HomeCalls {
         (work, quorum, is_last_resort): (Work, QuorumSpec, bool),
         deadline: Instant,
         trace: Option<TraceContext>,
-    ) -> Asked {
+    ) -> HomeCallOutcome {
         if node == self.members.me() {
             if self.replica.is_behind() && !is_last_resort {
-                return Asked::Behind;
+                return HomeCallOutcome::Behind;
             }
             return match self.carry_out(work, quorum, deadline, trace).await {
                 // Its log may be full, and that of another node not.
                 Err(error)
                     if !matches!(error, ClientError::Refused(_) | ClientError::Vetoed { .. }) =>
                 {
-                    Asked::Failed(Some(error))
+                    HomeCallOutcome::Failed(Some(error))
                 }
-                answer => Asked::Answered(answer),
+                answer => HomeCallOutcome::Answered(answer),
             };
         }
         let Some(peer) = self.members.view().get(node).map(Peer::from) else {
-            return Asked::Failed(None);
+            return HomeCallOutcome::Failed(None);
         };
         let timeout = deadline.saturating_duration_since(Instant::now());
         let Some(call) = self.call(&work, node, quorum, timeout) else {
-            return Asked::Failed(None);
+            return HomeCallOutcome::Failed(None);
         };
         let call = HomeCall { is_last_resort, ..call };
         match self.transport.call(&peer, call, PeerCall { timeout, trace }).await {
             Ok(Ok(done)) => {
-                self.take_in(&done, deadline).await;
-                Asked::Answered(Ok(done))
+                self.merge_home_writes(&done, deadline).await;
+                HomeCallOutcome::Answered(Ok(done))
             }
-            Ok(Err(refusal)) => Asked::Answered(Err(refusal.into())),
-            Err(PeerError::TimedOut | PeerError::Protocol(_)) => Asked::Answered(Ok(unknown())),
+            Ok(Err(refusal)) => HomeCallOutcome::Answered(Err(refusal.into())),
+            Err(PeerError::TimedOut | PeerError::Protocol(_)) => {
+                HomeCallOutcome::Answered(Ok(unknown()))
+            }
             Err(error) => {
                 tracing::debug!(peer = %node, %error, "call not carried out by the home node");
                 let is_behind = matches!(error, PeerError::Rejected(_)) && !is_last_resort;
-                if is_behind { Asked::Behind } else { Asked::Failed(None) }
+                if is_behind { HomeCallOutcome::Behind } else { HomeCallOutcome::Failed(None) }
             }
         }
     }
@@ -149,7 +151,7 @@ impl HomeCalls {
             Work::Program(program) => {
                 let keys = program.keys().into_iter();
                 let seen = keys.map(|key| (key.clone(), seen(&key))).collect();
-                (nothing(), HomeAction::Run(program.encode(), seen), SeenEntries::default())
+                (placeholder_key(), HomeAction::Run(program.encode(), seen), SeenEntries::default())
             }
             Work::Again(_) => return None,
         };
@@ -158,7 +160,7 @@ impl HomeCalls {
 
     /// Merges in what the home node has written, because the client may read here next. If the log hangs, the client need
     /// not wait for it.
-    async fn take_in(&self, done: &HomeAnswer, deadline: Instant) {
+    async fn merge_home_writes(&self, done: &HomeAnswer, deadline: Instant) {
         if done.written.is_empty() {
             return;
         }
@@ -280,7 +282,7 @@ impl HomeCalls {
 }
 
 /// The key of calls that are not about one.
-pub(super) fn nothing() -> Key {
+pub(super) fn placeholder_key() -> Key {
     // One byte is a valid key.
     Key::new("-").unwrap_or_else(|_| unreachable!())
 }

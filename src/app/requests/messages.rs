@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::domain::{Liveness, QuorumSpec};
 use crate::ports::{HomeAction, HomeCall, Peer, SeenEntries};
 
-use super::home_calls::{HomeCalls, nothing};
+use super::home_calls::{HomeCalls, placeholder_key};
 
 /// How long the sender of a message waits for the number of subscribers.
 const PUBLISH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -30,7 +30,7 @@ impl HomeCalls {
             let peer = Peer::from(member);
             let call = HomeCall {
                 is_last_resort: false,
-                key: nothing(),
+                key: placeholder_key(),
                 action: HomeAction::Deliver(message.clone()),
                 quorum: QuorumSpec::ONE,
                 seen: SeenEntries::default(),

@@ -26,7 +26,7 @@ pub(crate) struct StoreTransaction<'a> {
     limits: RequestLimits,
     pub(super) now: Timestamp,
     /// Shares of counters that this node began later are from this process.
-    counting_since: Timestamp,
+    counter_epoch: Timestamp,
     /// What was written, in order.
     pub(super) written: Vec<KeyedEntry>,
     /// The same by key, as far as it was needed: the first `indexed` of them.
@@ -63,13 +63,13 @@ impl<'a> StoreTransaction<'a> {
     pub(crate) fn new(
         replica: &'a Replica,
         limits: RequestLimits,
-        counting_since: Timestamp,
+        counter_epoch: Timestamp,
     ) -> Self {
         Self {
             replica,
             limits,
             now: replica.hlc.now(),
-            counting_since,
+            counter_epoch,
             written: Vec::new(),
             by_key: HashMap::default(),
             indexed: 0,
@@ -357,7 +357,7 @@ impl Transaction for StoreTransaction<'_> {
         }
         self.has_shares |= cell.is_part();
         let me: NodeId = self.replica.hlc.node();
-        let mine = state.own_share(cell, (me, self.counting_since), now);
+        let mine = state.own_share(cell, (me, self.counter_epoch), now);
         let continued = mine.and_then(|(part, sum)| Some((part.clone(), sum.checked_add(by)?)));
         if let Some((share, sum)) = continued {
             self.write(share, Content::Live(Value::sum(sum)));

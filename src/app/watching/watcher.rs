@@ -26,12 +26,12 @@ const INCOMPLETE: &str = "incomplete";
 const WAIT: Duration = Duration::from_secs(1);
 
 /// The process whose changes are numbered: a node, and how often it has started.
-pub(crate) type Process = (NodeId, u64);
+pub(crate) type FeedEpoch = (NodeId, u64);
 
 pub(crate) struct Watcher {
     replica: Arc<Replica>,
     lifecycle: Arc<Lifecycle>,
-    process: Process,
+    epoch: FeedEpoch,
     prefix: Vec<u8>,
     /// The number of the next change.
     next: u64,
@@ -51,14 +51,14 @@ impl Watcher {
     pub(crate) fn new(
         replica: Arc<Replica>,
         lifecycle: Arc<Lifecycle>,
-        process: Process,
+        epoch: FeedEpoch,
         watch: Watch,
     ) -> Self {
         let end = replica.feed.turn_on();
         let mut watcher = Self {
             replica,
             lifecycle,
-            process,
+            epoch,
             prefix: watch.prefix,
             next: end,
             listing: None,
@@ -88,13 +88,13 @@ impl Watcher {
     }
 
     fn position(&self) -> String {
-        let (node, generation) = self.process;
+        let (node, generation) = self.epoch;
         format!("{node}-{generation}-{}", self.next)
     }
 
     /// The number in a position, if it is one of this process.
     fn number_of(&self, position: &str) -> Option<u64> {
-        let (node, generation) = self.process;
+        let (node, generation) = self.epoch;
         position.strip_prefix(&format!("{node}-{generation}-"))?.parse().ok()
     }
 

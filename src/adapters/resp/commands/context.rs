@@ -39,7 +39,7 @@ impl Context<'_> {
         }
         let result = self.check(command, arguments).and_then(|()| match command.run {
             Run::Data(run) => run(self, arguments),
-            Run::Session(call) => general::within_program(self, call, arguments),
+            Run::Session(call) => general::run_session_call(self, call, arguments),
             Run::Refused(reason) => Err(refused(command.name, reason)),
         });
         let is_too_long = std::mem::take(&mut self.reply.is_too_long);

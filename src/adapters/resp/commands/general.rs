@@ -28,7 +28,7 @@ pub(crate) fn time(c: &mut Context<'_>, _: &[&[u8]]) -> Done {
 }
 
 /// Commands of a connection that also work in transactions and scripts.
-pub(crate) fn within_program(c: &mut Context<'_>, call: SessionCall, a: &[&[u8]]) -> Done {
+pub(crate) fn run_session_call(c: &mut Context<'_>, call: SessionCall, a: &[&[u8]]) -> Done {
     match call {
         SessionCall::Publish => publish(c, a),
         SessionCall::Select => select(c, a),

@@ -6,7 +6,7 @@ use crate::ports::{ClientError, Refusal};
 
 use super::context::{Context, Done, float, integer, is, string_value};
 use super::members::{self, name};
-use super::strings::plus;
+use super::strings::add_float_text;
 
 /// A field, if the key is a hash or does not exist.
 fn field(c: &mut Context<'_>, key: &Key, name: &[u8]) -> Result<Key, CommandError> {
@@ -129,7 +129,8 @@ pub(crate) fn hincrbyfloat(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
     let field = field(c, &key, a[2])?;
     let found = c.data.get(&field);
-    let text = plus(found.as_ref(), by, CommandError::new("ERR hash value is not a float"))?;
+    let text =
+        add_float_text(found.as_ref(), by, CommandError::new("ERR hash value is not a float"))?;
     c.data.set(&field, string_value(text.as_bytes(), None))?;
     c.reply.bulk(text);
     Ok(())

@@ -20,7 +20,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
     (
         "geo",
         "geoadd geodist geohash geopos georadius georadiusbymember geosearch geosearchstore georadius_ro georadiusbymember_ro",
-        "there is no index of places",
+        "geospatial indexes are not supported",
     ),
     ("generic", "sort sort_ro", "sort in the application, or use a sorted set"),
     ("generic", "dump restore migrate", "use lally export and lally import"),
@@ -42,7 +42,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ("server", "debug", "it is for the developers of Redis"),
     ("scripting", "function fcall fcall_ro", "use EVAL"),
     ("pubsub", "spublish ssubscribe sunsubscribe", "use PUBLISH and SUBSCRIBE"),
-    ("connection", "asking readonly readwrite", "this is no Redis cluster"),
+    ("connection", "asking readonly readwrite", "Redis Cluster is not supported"),
 ];
 
 pub(crate) static REFUSED_COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {

@@ -292,14 +292,14 @@ pub(crate) fn incrbyfloat(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let by = float(a[2])?;
     let key = c.key(a[1])?;
     let found = c.string(&key)?;
-    let text = plus(found.as_ref(), by, CommandError::NOT_A_FLOAT)?;
+    let text = add_float_text(found.as_ref(), by, CommandError::NOT_A_FLOAT)?;
     rewrite(c, &key, text.as_bytes())?;
     c.reply.bulk(text);
     Ok(())
 }
 
 /// The sum of a number in text and another one, as text.
-pub(crate) fn plus(
+pub(crate) fn add_float_text(
     found: Option<&Found>,
     by: f64,
     not_a_number: CommandError,

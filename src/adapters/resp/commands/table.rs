@@ -367,7 +367,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     command(("server", "flushall"), -1, (W | ALL, Keys::NONE), Run::Data(listing::flush),
         "Removes all keys of all databases"),
     command(("server", "cluster"), -2, (N, Keys::NONE), Run::Session(Call::Cluster),
-        "Says that this is no Redis cluster"),
+        "Says that Redis Cluster is not supported"),
     command(("server", "slowlog"), -2, (N, Keys::NONE), Run::Session(Call::SlowLog),
         "The last slow requests"),
     command(("server", "latency"), -2, (N, Keys::NONE), Run::Session(Call::Latency),

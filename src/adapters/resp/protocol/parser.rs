@@ -2,7 +2,7 @@
 //!
 //! A command is an array of strings, or a line for people who use telnet. Nothing is copied: the result is where each argument
 //! is in the buffer. The parser remembers how far it has come, so a long argument that arrives in many pieces is not looked
-//! at again and again. A length is only a number until the bytes are there.
+//! at again and again. No memory is allocated for a declared length before the bytes arrive.
 
 use std::borrow::Cow;
 use std::ops::Range;

@@ -242,7 +242,7 @@ impl Engine {
         let is_stopped = match &result {
             Ok((true, _)) => false,
             Ok((false, error)) => {
-                is_about_memory(&format!("{error:?}")) || check_time(&self.lua).is_err()
+                is_out_of_memory(&format!("{error:?}")) || check_time(&self.lua).is_err()
             }
             Err(_) => true,
         };
@@ -372,7 +372,7 @@ fn failure(error: &Value, sha: &str) -> CommandError {
     format!("{text} script: {sha}, on @user_script:{line}.").into()
 }
 
-fn is_about_memory(error: &str) -> bool {
+fn is_out_of_memory(error: &str) -> bool {
     error.contains("not enough memory") || error.contains("MemoryError")
 }
 

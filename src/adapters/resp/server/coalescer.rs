@@ -1,9 +1,9 @@
 //! `Coalescer`: carries out together what many connections have sent.
 //!
-//! To run a small command takes less than to write it to the log, or to send it to the home node. So commands that write
-//! wait until the node has read from all connections that have something, and then take this way together. Redis does the same:
-//! it writes to its log once for all connections that it has read from. A single client does not wait, since there is
-//! nothing else to read.
+//! Running a small command is cheaper than logging it or forwarding it to the home node. So write commands wait until
+//! the node has read every connection with pending input. Then they are logged or forwarded together. Redis does the
+//! same: it writes to its log once for all connections that it has read from. A single client does not wait, since
+//! there is nothing else to read.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Messages between clients: `PUBLISH` and `SUBSCRIBE`. They are not kept: who is not there does not get them.
+//! Messages between clients: `PUBLISH` and `SUBSCRIBE`. Messages are not stored. Only clients that are subscribed at
+//! the time receive them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -98,7 +98,7 @@ pub async fn serve(
                 shutdown.clone(),
             );
             connections.spawn(async move {
-                if let Err(error) = converse(stream, services, outgoing, tls, shutdown).await {
+                if let Err(error) = serve_client(stream, services, outgoing, tls, shutdown).await {
                     tracing::debug!(%error, "connection of a Redis client ended");
                 }
             });
@@ -142,7 +142,7 @@ pub async fn serve_stream(
 }
 
 /// Serves one client.
-async fn converse(
+async fn serve_client(
     stream: TcpStream,
     services: Arc<Services>,
     outgoing: Arc<Outgoing>,

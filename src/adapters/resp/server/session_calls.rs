@@ -261,7 +261,7 @@ impl Session {
         if self.watched.len() + keys.len() > MAX_WATCHED {
             return Err(format!("ERR a client can watch at most {MAX_WATCHED} keys").into());
         }
-        let looking = Arc::new(LookAt(keys.clone()));
+        let looking = Arc::new(ReadWatchedKeys(keys.clone()));
         let answer = self.services.api.run(looking, RequestOptions::default()).await?;
         let mut states = answer.reply;
         for key in keys {
@@ -310,9 +310,9 @@ pub(super) fn unknown_subcommand(command: &str, name: &[u8]) -> CommandError {
 }
 
 /// Reads what keys are now, for `WATCH`.
-struct LookAt(Vec<Key>);
+struct ReadWatchedKeys(Vec<Key>);
 
-impl Program for LookAt {
+impl Program for ReadWatchedKeys {
     fn run(&self, data: &mut dyn Transaction) -> Vec<u8> {
         let mut states = Vec::new();
         for key in &self.0 {

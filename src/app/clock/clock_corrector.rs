@@ -1,4 +1,4 @@
-//! `SetBack`: repairs the data of a node whose clock has been ahead.
+//! `ClockCorrector`: repairs the data of a node whose clock has been ahead.
 //!
 //! The other members have refused what this node stamped meanwhile, and would refuse it until that time has
 //! come. So its entries from the future get the timestamps that the right clock would have given them, and
@@ -27,7 +27,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of entries that get new timestamps in one step.
 const CHUNK_ENTRIES: usize = 4_096;
 
-pub(crate) struct SetBack {
+pub(crate) struct ClockCorrector {
     pub(crate) members: Arc<Members>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) anti_entropy: Arc<AntiEntropy>,
@@ -42,7 +42,7 @@ pub(crate) struct SetBack {
     pub(crate) was_ahead: AtomicBool,
 }
 
-impl SetBack {
+impl ClockCorrector {
     /// Corrects the node clock at once, but does not set it to a time before anything that this node holds.
     pub(crate) fn step(&self, by_ns: i64) {
         let least_ns = self.hlc.last().nanos_from(self.clock.now()).min(0);
