@@ -189,6 +189,7 @@ impl Node {
             max_drift_ns: u64::try_from(settings.max_clock_drift.as_nanos()).unwrap_or(u64::MAX),
             unfinished: Mutex::default(),
             was_ahead: AtomicBool::new(false),
+            last_jump: Mutex::default(),
         };
         let clocks = Arc::new(ClockSkew::new(
             Arc::clone(&members),

@@ -6,8 +6,11 @@
 //! earlier period. That period ends just before the next one. The order of all timestamps stays the same.
 //!
 //! Such an estimate is too late rather than too early. It can win against a later write on the other side of the partition.
+//!
+//! The time at which a key expired keeps its place in this order, too. Otherwise, writes would move between the lives of
+//! their key. A key that had not expired by the last write keeps its TTL instead.
 
-use super::Timestamp;
+use super::{Entry, Timestamp};
 
 /// The errors of a clock that was ahead.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,6 +19,8 @@ pub struct ClockError {
     measured_ns: u64,
     /// The last timestamp and the error of each earlier period, the latest period first.
     periods: Vec<(Timestamp, u64)>,
+    /// The latest wrong timestamp.
+    last_wrong: Timestamp,
 }
 
 impl ClockError {
@@ -28,6 +33,7 @@ impl ClockError {
     ) -> Self {
         wrong.sort_unstable();
         wrong.dedup();
+        let last_wrong = wrong.last().copied().unwrap_or(Timestamp::ZERO);
         let (mut periods, mut error_ns, mut latest) = (Vec::new(), measured_ns, now);
         for time in wrong.into_iter().rev() {
             if earlier(time, error_ns) <= last_right && last_right < latest {
@@ -36,14 +42,27 @@ impl ClockError {
             }
             latest = earlier(earlier(time, error_ns), 1);
         }
-        Self { measured_ns, periods }
+        Self { measured_ns, periods, last_wrong }
     }
 
-    /// The timestamp that the right clock would have given.
+    /// The timestamp that the right clock would have given. A time between two periods moves to the start of the later one.
     pub fn corrected(&self, wrong: Timestamp) -> Timestamp {
         let reached = self.periods.partition_point(|(last, _)| wrong <= *last);
         let period = reached.checked_sub(1).and_then(|place| self.periods.get(place));
-        earlier(wrong, period.map_or(self.measured_ns, |(_, error_ns)| *error_ns))
+        let right = earlier(wrong, period.map_or(self.measured_ns, |(_, error_ns)| *error_ns));
+        match self.periods.get(reached) {
+            Some(&(last, error_ns)) => right.max(earlier(last, error_ns).plus_nanos(1)),
+            None => right,
+        }
+    }
+
+    /// The entry that the right clock would have given.
+    pub fn corrected_entry(&self, wrong: &Entry) -> Entry {
+        let right = self.corrected(wrong.version.timestamp);
+        let error_ns = wrong.version.timestamp.nanos_after(right);
+        wrong.with_times(right, |end| {
+            if end <= self.last_wrong { self.corrected(end) } else { earlier(end, error_ns) }
+        })
     }
 }
 
@@ -54,6 +73,7 @@ const fn earlier(time: Timestamp, by_ns: u64) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::domain::{NodeId, Value, Version};
 
     const NOW: u64 = 10_100;
 
@@ -78,6 +98,25 @@ mod tests {
     #[test]
     fn without_writes_in_the_last_period_the_one_before_ends_now() {
         assert_eq!(corrected(5_000, &[11_010, 11_020], 10_000), [NOW - 10, NOW]);
+    }
+
+    #[test]
+    fn an_expiry_keeps_its_place_among_the_writes_and_a_later_one_keeps_its_distance() {
+        let at = Timestamp::from_nanos;
+        let wrong = [11_010, 11_020, 15_070, 15_090].map(at).to_vec();
+        let error = ClockError::estimate(5_000, wrong, at(10_000), at(NOW));
+        let lifetime = |time, after: Option<u64>, until: u64| {
+            let value = Value::later_lifetime(after.map(at), Some(at(until)));
+            Entry::live(Version::new(at(time), NodeId::new(1)), value)
+        };
+        for (wrong, right) in [
+            (lifetime(11_010, None, 11_015), lifetime(10_059, None, 10_064)),
+            (lifetime(11_020, None, 11_620), lifetime(10_069, None, 10_070)),
+            (lifetime(11_020, None, 21_020), lifetime(10_069, None, 20_069)),
+            (lifetime(15_090, Some(11_620), 15_690), lifetime(10_090, Some(10_070), 10_690)),
+        ] {
+            assert_eq!(error.corrected_entry(&wrong), right);
+        }
     }
 
     #[test]

@@ -104,6 +104,33 @@ impl Entry {
     pub fn merge(self, other: Self) -> Self {
         self.max(other)
     }
+
+    /// The same entry with an earlier timestamp. When the key expires moves by the same time.
+    #[must_use]
+    pub fn restamped(&self, timestamp: Timestamp) -> Self {
+        let ahead_ns = self.version.timestamp.nanos_after(timestamp);
+        self.with_times(timestamp, |end| {
+            Timestamp::from_nanos(end.as_nanos().saturating_sub(ahead_ns))
+        })
+    }
+
+    /// The same entry with an earlier timestamp. `moved` corrects the times at which lives of the key end.
+    pub(super) fn with_times(
+        &self,
+        timestamp: Timestamp,
+        moved: impl Fn(Timestamp) -> Timestamp,
+    ) -> Self {
+        let version = Version::new(timestamp, self.version.node);
+        match (self.value(), self.until()) {
+            (Some(value), until) if self.part() == Part::Lifetime => {
+                // The life before may have ended before the clock was wrong.
+                let after = value.after().map(|at| if at > timestamp { moved(at) } else { at });
+                Self::live(version, Value::later_lifetime(after, until.map(moved)))
+            }
+            (Some(value), Some(until)) => Self::live(version, value.expiring(moved(until))),
+            _ => Self { version, ..self.clone() },
+        }
+    }
 }
 
 /// See [`KeyedEntry::effective_time`].

@@ -22,17 +22,17 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::entry::effective_time;
-use super::{Entry, Found, Key, KeyedEntry, LATE_NS, Life, Part, Timestamp, Value, Version};
+use super::{Entry, Found, Key, KeyedEntry, LATE_NS, Life, Part, Timestamp, Version};
 
 /// A change of what a node holds of a key, other than an entry that arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyChange {
-    /// If the key expired at this time or before, its values are [freed](Value::freed). The digest stays the same.
+    /// If the key expired at this time or before, its values are [freed](super::Value::freed). The digest stays the same.
     Free {
         /// The time.
         through: Timestamp,
     },
-    /// Values that were freed although they live at this time are [lost](Value::lost).
+    /// Values that were freed although they live at this time are [lost](super::Value::lost).
     Lose {
         /// The time.
         after: Timestamp,
@@ -115,6 +115,11 @@ impl KeyState {
             Part::Own => self.own.as_ref(),
             Part::Lifetime => self.lifetime.as_ref(),
         }
+    }
+
+    /// The entry with exactly this version.
+    pub fn entry_with(&self, version: Version) -> Option<&Entry> {
+        self.entries().find(|entry| entry.version == version)
     }
 
     /// Whether nothing is held.
@@ -202,20 +207,7 @@ impl KeyState {
             KeyChange::Free { .. } | KeyChange::Lose { .. } => self.free_or_mark_lost(change),
             KeyChange::Expunge(version) => self.without(version),
             KeyChange::Restamp(version, timestamp) => {
-                let mut entry = self.entries().find(|entry| entry.version == version)?.clone();
-                let ahead = version.timestamp.nanos_after(timestamp);
-                let earlier =
-                    |time: Timestamp| Timestamp::from_nanos(time.as_nanos().saturating_sub(ahead));
-                if entry.part() == Part::Lifetime {
-                    // The life before may have ended before the clock was wrong.
-                    let after = entry.value().and_then(Value::after);
-                    let after = after.map(|at| if at > timestamp { earlier(at) } else { at });
-                    let value = Value::later_lifetime(after, entry.until().map(earlier));
-                    entry = Entry::live(version, value);
-                } else if let (Some(value), Some(until)) = (entry.value(), entry.until()) {
-                    entry = Entry::live(version, value.expiring(earlier(until)));
-                }
-                entry.version.timestamp = timestamp;
+                let entry = self.entry_with(version)?.restamped(timestamp);
                 Some(self.without(version)?.merge(entry.into()))
             }
         }
@@ -398,7 +390,7 @@ fn earlier_page_end(a: Option<Key>, b: Option<Key>) -> Option<Key> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{NodeId, ShareId};
+    use crate::domain::{NodeId, ShareId, Value};
     use proptest::prelude::{Just, ProptestConfig, Strategy, prop_assert_eq, prop_oneof, proptest};
 
     const SECOND: u64 = 1_000_000_000;

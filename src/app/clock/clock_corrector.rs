@@ -40,6 +40,8 @@ pub(crate) struct ClockCorrector {
     pub(crate) unfinished: Mutex<Option<ClockError>>,
     /// Whether the clock was set back since values were checked for having expired too early.
     pub(crate) was_ahead: AtomicBool,
+    /// The uptime when the node clock last jumped forwards.
+    pub(crate) last_jump: Mutex<Option<Duration>>,
 }
 
 impl ClockCorrector {
@@ -49,6 +51,9 @@ impl ClockCorrector {
         let by_ns = by_ns.max(least_ns);
         tracing::warn!(by_ms = by_ns / 1_000_000, "node clock corrected");
         self.correct(by_ns);
+        if by_ns > 0 {
+            *self.last_jump.lock() = Some(self.clock.uptime());
+        }
     }
 
     fn correct(&self, by_ns: i64) {
@@ -105,8 +110,11 @@ impl ClockCorrector {
             }
             tokio::task::yield_now().await;
         }
-        // The measured error holds since this start, also for timestamps that the right time has passed meanwhile.
+        // The measured error holds since this start or the last jump, also for timestamps that the right time has passed
+        // meanwhile.
         let running = self.clock.reading().settled_for.unwrap_or_default();
+        let since_jump = self.last_jump.lock().map(|at| self.clock.uptime().saturating_sub(at));
+        let running = since_jump.map_or(running, |since_jump| since_jump.min(running));
         let running_ns = u64::try_from(running.as_nanos()).unwrap_or(u64::MAX);
         let started = Timestamp::from_nanos(now.as_nanos().saturating_sub(running_ns));
         ClockError::estimate(measured_ns, wrong, last_right.min(started), now)
@@ -150,7 +158,9 @@ impl ClockCorrector {
             self.replica.uncertify().await?;
         }
         let latest = now.plus_nanos(self.max_drift_ns);
-        let keys = self.scans.keys_in(self.replica.store(), BucketSet::all()).await;
+        let mut keys = self.scans.keys_in(self.replica.store(), BucketSet::all()).await;
+        // A key covers its parts, and a member its shares. So they are corrected in this order.
+        keys.sort_by_cached_key(|key| (key.is_part(), key.share().is_some()));
         let (mut newest, mut restamped) = (now, 0);
         for chunk in keys.chunks(CHUNK_ENTRIES) {
             let mut ahead: Vec<(Key, Version)> = Vec::new();

@@ -1,6 +1,8 @@
 //! Takes entries out of this node, or corrects their timestamps.
 
-use crate::domain::{ClockError, Entry, Key, KeyChange, KeyedEntry, ShareId, Version};
+use crate::domain::{
+    ClockError, Key, KeyChange, KeyState, KeyedEntry, ShareId, Timestamp, Version,
+};
 use crate::ports::{Clock, LogError, LogRecord};
 
 use super::replica::Replica;
@@ -21,7 +23,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Corrects the timestamps of these versions, durably. They come from a clock that was ahead.
+    /// Corrects the timestamps of these versions, durably. They come from a clock that was ahead. An entry that is still
+    /// in the future would cover corrected ones, so it must come before them.
     pub(crate) async fn restamp(
         &self,
         versions: Vec<(Key, Version)>,
@@ -30,49 +33,63 @@ impl Replica {
         if versions.is_empty() {
             return Ok(());
         }
-        let right = |version: &Version| error.corrected(version.timestamp);
-        let record = |(key, version): &(Key, Version)| LogRecord::Restamped {
-            key: key.clone(),
-            version: *version,
-            timestamp: right(version),
-        };
         let _change = self.in_flight.begin();
-        // A part gets in again like one that has just arrived, because its key may cover it now.
-        let (parts, versions): (Vec<_>, Vec<_>) =
-            versions.into_iter().partition(|(key, _)| key.is_part());
-        let moved = |(key, version): &(Key, Version)| {
-            let (entry, right) = (self.store.read(key).own?, right(version));
-            let entry = Entry { version: Version::new(right, version.node), ..entry };
-            let share = key.share().filter(|share| share.begun > right);
-            let Some(share) = share else { return Some(KeyedEntry::new(key.clone(), entry)) };
-            // When it was begun is a part of its key, so it moves to another one. If several nodes did that, each with its
-            // own idea of the time, it would count more than once. The others get it from the node that counts in it.
-            let begun = error.corrected(share.begun);
-            let key = key.cell().with_share(ShareId { begun, ..share });
-            (share.node == self.hlc.node()).then(|| KeyedEntry::new(key, entry))
-        };
-        let moved: Vec<_> = parts.iter().filter_map(moved).collect();
-        let records = versions.iter().map(record);
-        let records = records.chain(
-            parts
-                .iter()
-                .map(|(key, version)| LogRecord::Expunged { key: key.clone(), version: *version }),
-        );
-        let records = records.chain(moved.iter().cloned().map(LogRecord::Write));
-        self.log.append(&records.collect::<Vec<_>>()).await?;
+        let mut records = Vec::new();
         for (key, version) in versions {
-            let previous = self.store.read(&key);
-            self.store.change(&key, &KeyChange::Restamp(version, right(&version)));
-            self.expiries.note(&key, &previous, (&self.store, self.hlc.now()));
+            let held = self.store.read(&key);
+            let Some(wrong) = held.entry_with(version) else { continue };
+            let right = error.corrected_entry(wrong);
+            let timestamp = right.version.timestamp;
+            if !key.is_part() && right == wrong.restamped(timestamp) {
+                records.push(LogRecord::Restamped { key, version, timestamp });
+                continue;
+            }
+            // It enters again like an entry that has just arrived. If it is a part, its key may cover it now.
+            let moved = self.corrected_key(&key, timestamp, error);
+            records.push(LogRecord::Expunged { key, version });
+            records.extend(moved.map(|key| LogRecord::Write(KeyedEntry::new(key, right))));
         }
-        for (key, version) in parts {
-            self.store.change(&key, &KeyChange::Expunge(version));
-        }
-        for part in moved {
-            self.put(part);
+        self.log.append(&records).await?;
+        for record in records {
+            self.apply_correction(record);
         }
         // Only this node has them with these timestamps.
         self.fence.invalidate_comparisons(self.hlc.time().uptime());
         Ok(())
+    }
+
+    /// The key of a share says when the share was begun, so it may change, too. `None` for such a share of another node. If
+    /// several nodes moved it, each by its own estimate, it would count more than once.
+    fn corrected_key(&self, key: &Key, right: Timestamp, error: &ClockError) -> Option<Key> {
+        let Some(share) = key.share().filter(|share| share.begun > right) else {
+            return Some(key.clone());
+        };
+        let moved = ShareId { begun: error.corrected(share.begun), ..share };
+        (share.node == self.hlc.node()).then(|| key.cell().with_share(moved))
+    }
+
+    /// Changes the store as a replay of this record would.
+    fn apply_correction(&self, record: LogRecord) {
+        let note_expiry = |key: &Key, previous: &KeyState| {
+            if !key.is_part() {
+                self.expiries.note(key, previous, (&self.store, self.hlc.now()));
+            }
+        };
+        match record {
+            LogRecord::Restamped { key, version, timestamp } => {
+                let previous = self.store.read(&key);
+                self.store.change(&key, &KeyChange::Restamp(version, timestamp));
+                note_expiry(&key, &previous);
+            }
+            LogRecord::Expunged { key, version } => {
+                self.store.change(&key, &KeyChange::Expunge(version));
+            }
+            LogRecord::Write(write) => {
+                let (key, previous) = (write.key.clone(), self.store.read(&write.key));
+                self.put(write);
+                note_expiry(&key, &previous);
+            }
+            LogRecord::ClockBound(_) | LogRecord::Horizon(_) => {}
+        }
     }
 }

@@ -6,7 +6,7 @@ use lally::adapters::memory::MemoryNetwork;
 use lally::domain::{Key, Liveness, MemberState, Value};
 use lally::ports::{ExpiryCondition, Store};
 
-use super::nodes::{EPOCH, Running, equal, eventually, named, three, with_quorum};
+use super::nodes::{Disk, EPOCH, Running, equal, eventually, named, three, with_quorum};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -85,4 +85,89 @@ async fn a_clock_that_was_ahead_loses_no_increment_and_brings_nothing_back() {
         assert_eq!(reads(node, &named("n")), Some(Value::new("4")));
         assert_eq!(reads(node, &member("removed")), None);
     }
+}
+
+/// Starts a node without other members.
+async fn alone(network: &MemoryNetwork) -> (Disk, Running) {
+    let disk = Disk::new(1);
+    let node = disk.start(network, &[]).await;
+    node.ready().await;
+    (disk, node)
+}
+
+/// Sets the system clock ahead, and waits until the node has followed it and corrected its entries.
+async fn set_ahead(node: &Running, by: Duration) {
+    node.clock.set_ahead(by.as_nanos().try_into().unwrap());
+    tokio::time::sleep(Duration::from_secs(5)).await;
+}
+
+async fn add_member(node: &Running, name: &str) {
+    node.client().add(member(name), Value::nothing(), with_quorum("1")).await.unwrap();
+}
+
+async fn expire(node: &Running, key: &str, ttl: Duration) {
+    let (client, always) = (node.client(), ExpiryCondition::Exists);
+    let answer = client.expire(named(key), Some(ttl), always, with_quorum("1")).await.unwrap();
+    assert!(answer.timestamp.is_some(), "not applied");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_set_keeps_its_members_when_the_clock_is_set_back() {
+    let (_disk, node) = alone(&MemoryNetwork::new()).await;
+    set_ahead(&node, HOUR).await;
+    // Many keys, so that the entries of some are corrected in different steps.
+    let keys: Vec<_> = (0..100).map(|n| named(&format!("set-{n}"))).collect();
+    let mut members = Vec::new();
+    for key in &keys {
+        node.client().remove(key.clone(), with_quorum("1")).await.unwrap();
+        members.extend((0..100).map(|n| key.with_member(n.to_string()).unwrap()));
+    }
+    for member in &members {
+        node.client().add(member.clone(), Value::nothing(), with_quorum("1")).await.unwrap();
+    }
+    set_ahead(&node, Duration::ZERO).await;
+    assert_eq!(members.iter().filter(|member| reads(&node, member).is_none()).count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_jumped_ahead_twice_loses_no_write() {
+    let (_disk, node) = alone(&MemoryNetwork::new()).await;
+    tokio::time::sleep(2 * HOUR).await;
+    node.remove("set", "1").await.unwrap();
+    set_ahead(&node, HOUR).await;
+    add_member(&node, "a").await;
+    set_ahead(&node, 2 * HOUR).await;
+    set_ahead(&node, Duration::ZERO).await;
+    assert!(reads(&node, &member("a")).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_expired_between_two_jumps_of_the_clock_keeps_its_lives_apart() {
+    let network = MemoryNetwork::new();
+    let (disk, node) = alone(&network).await;
+    node.add("k", "v", "1").await.unwrap();
+    set_ahead(&node, HOUR).await;
+    increment(&node, "1").await;
+    add_member(&node, "old").await;
+    for key in ["n", "set"] {
+        expire(&node, key, HOUR / 6).await;
+    }
+    set_ahead(&node, 24 * HOUR).await;
+    assert_eq!(increment(&node, "1").await, Some(1));
+    add_member(&node, "new").await;
+    expire(&node, "set", HOUR).await;
+    set_ahead(&node, Duration::ZERO).await;
+    let check = |node: &Running| {
+        assert_eq!(reads(node, &named("n")), Some(Value::new("1")));
+        assert_eq!(reads(node, &member("old")), None);
+        assert!(reads(node, &member("new")).is_some());
+    };
+    check(&node);
+    // The log still has the values that were freed.
+    node.crash(&network);
+    let node = disk.start(&network, &[]).await;
+    node.ready().await;
+    check(&node);
+    tokio::time::sleep(HOUR / 2).await;
+    check(&node);
 }

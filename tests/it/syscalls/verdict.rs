@@ -58,7 +58,9 @@ pub fn judge(run: &Run, hit: Option<&Call>, injury: Option<Injury>) -> Result<Cl
     }
     let class = class(run, hit, injury)?;
     // A start writes a clock bound while the node already listens. No client waits for that.
-    let serves = run.listened && !run.end.stderr.contains("clock bound not logged");
+    let hit_clock_bound =
+        class == Class::Logged && run.end.stderr.contains("clock bound not logged");
+    let serves = run.listened && !hit_clock_bound;
     match (hit, injury) {
         (Some(call), Some(injury)) if !may(class, call, injury, serves) => {
             Err(format!("{} is not allowed to be {}", call.shown(), class.name()))
