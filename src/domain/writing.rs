@@ -1,7 +1,7 @@
 //! What a node has to write for a client, and what it does with an entry that it receives.
 
 use super::entry::effective_time;
-use super::{Key, KeyChange, KeyState, KeyedEntry, NodeId, Timestamp, Value, Version};
+use super::{Key, KeyChange, KeyState, KeyedEntry, NodeId, Part, Timestamp, Value, Version};
 
 /// How an entry stands to what a node holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +55,24 @@ impl KeyState {
             return known;
         }
         oldest().map(|oldest| oldest.min(horizon)).max(known)
+    }
+
+    /// Whether an entry of this key is from a life that has ended, and from before the horizon. A node can have such an entry
+    /// again after a restart, from its log. A member with the same horizon has forgotten it and refuses it. So a comparison
+    /// removes it, or the two would differ for ever.
+    pub fn is_from_ended_life(
+        &self,
+        held: &KeyedEntry,
+        (now, horizon): (Timestamp, Timestamp),
+    ) -> bool {
+        let time = held.effective_time();
+        if time > horizon || held.entry.part() != Part::Own || held.entry.is_tombstone() {
+            return false;
+        }
+        if held.key.is_part() {
+            return !self.life().includes(time, || now);
+        }
+        self.live(|| now).is_none()
     }
 
     /// The [effective time](KeyedEntry::effective_time) of the oldest of these members and shares that live now.

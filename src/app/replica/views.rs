@@ -1,7 +1,7 @@
 //! What keys are and hold on this node, as clients see it.
 
 use crate::domain::{
-    Entry, Key, KeyState, KeyType, KeyedEntry, Part, ReadTarget, Timestamp, Value, Version,
+    Entry, Key, KeyState, KeyType, KeyedEntry, ReadTarget, Timestamp, Value, Version,
 };
 use crate::ports::Refusal;
 
@@ -44,18 +44,9 @@ impl Replica {
         if is_refused { Err(Refusal::TooManyMembers) } else { Ok(()) }
     }
 
-    /// Whether this is from a life of the key that has ended, and from before the horizon. Members with the same horizon have
-    /// forgotten it, unless they hold it. This node has it again, from its log, if it was restarted since.
+    /// See [`KeyState::is_from_ended_life`].
     pub(crate) fn is_from_ended_life(&self, ours: &KeyedEntry) -> bool {
-        let (time, now) = (ours.effective_time(), self.hlc.now());
-        if time > self.horizon() || ours.entry.part() != Part::Own || ours.entry.is_tombstone() {
-            return false;
-        }
-        let key = self.read(&ours.key.whole());
-        if ours.key.is_part() {
-            return !key.life().includes(time, || now);
-        }
-        key.live(|| now).is_none()
+        self.read(&ours.key.whole()).is_from_ended_life(ours, (self.hlc.now(), self.horizon()))
     }
 
     /// See [`KeyState::life_before`]. `state` is what is held of the key.

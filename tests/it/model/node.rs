@@ -23,6 +23,7 @@ pub fn at(nanos: u64) -> Timestamp {
 #[derive(Debug, Clone)]
 pub enum Record {
     Write(KeyedEntry),
+    Expunged(Key, Version),
     Horizon(Timestamp),
 }
 
@@ -64,11 +65,14 @@ impl Node {
         self.state = std::mem::take(&mut self.state).after(write);
     }
 
-    /// Takes an entry from another node. One that is certified at least as far as this one passes the horizon.
-    pub fn receive(&mut self, write: KeyedEntry, wall: u64, is_certified: bool) {
+    /// Takes an entry from another node.
+    pub fn receive(&mut self, write: KeyedEntry, wall: u64) {
         let is_behind = write.effective_time() <= self.horizon;
-        let refused = Version::new(self.horizon, NodeId::new(u64::MAX));
-        let refused = Some(refused).filter(|_| is_behind && !is_certified);
+        let refused = is_behind.then(|| Version::new(self.horizon, NodeId::new(u64::MAX)));
+        self.enter(write, wall, refused);
+    }
+
+    fn enter(&mut self, write: KeyedEntry, wall: u64, refused: Option<Version>) {
         let whole = KeyState { parts: BTreeMap::new(), ..self.state.clone() };
         let held = if write.key.is_part() {
             self.state.parts.get(&write.key).cloned().into()
@@ -92,6 +96,15 @@ impl Node {
         }
     }
 
+    fn expunge(&mut self, part: Key, version: Version) {
+        if part.is_part() {
+            self.state.parts.retain(|held, entry| *held != part || entry.version != version);
+        } else {
+            self.change(&KeyChange::Expunge(version));
+        }
+        self.log.push(Record::Expunged(part, version));
+    }
+
     pub fn free(&mut self, wall: u64) {
         self.change(&KeyChange::Free { through: at(wall.saturating_sub(KEPT_NS)) });
     }
@@ -112,6 +125,7 @@ impl Node {
         for record in std::mem::take(&mut self.log) {
             match record {
                 Record::Write(write) => self.store(write),
+                Record::Expunged(part, version) => self.expunge(part, version),
                 Record::Horizon(horizon) => self.log.push(Record::Horizon(horizon)),
             }
         }
@@ -137,14 +151,12 @@ impl Node {
                     is_old && other_entry.version != entry.version
                 }
             };
-            if is_gone && part.is_part() {
-                self.state.parts.remove(&part);
-            } else if is_gone {
-                self.change(&KeyChange::Expunge(entry.version));
+            if is_gone {
+                self.expunge(part, entry.version);
             }
         }
         for ((part, _), entry) in theirs {
-            self.receive(KeyedEntry::new(part, entry), wall, true);
+            self.enter(KeyedEntry::new(part, entry), wall, None);
         }
         self.horizon = other.horizon;
         self.forget();
@@ -200,10 +212,16 @@ pub fn compare(nodes: &mut [Node], pair: (usize, usize), wall: u64) {
         [(pair.0, pair.1, &ours, &theirs), (pair.1, pair.0, &theirs, &ours)]
     {
         let held = nodes[from].registers();
-        let is_certified = nodes[from].horizon >= nodes[to].horizon;
+        let times = (at(nodes[from].clock.max(wall)), nodes[from].horizon);
+        let is_certified = nodes[to].horizon >= nodes[from].horizon;
         for (register, entry) in held {
-            if prints.get(&register) != others.get(&register) {
-                nodes[to].receive(KeyedEntry::new(register.0, entry), wall, is_certified);
+            let (ours, theirs) = (prints.get(&register), others.get(&register));
+            let held = KeyedEntry::new(register.0, entry);
+            let is_forgotten = is_certified && theirs.is_none();
+            if is_forgotten && nodes[from].state.is_from_ended_life(&held, times) {
+                nodes[from].expunge(held.key, held.entry.version);
+            } else if ours != theirs {
+                nodes[to].receive(held, wall);
             }
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use lally::domain::{Entry, Key, KeyedEntry, ShareId, Value};
 
-use super::node::{Node, SECOND, at, compare, key, sync};
+use super::node::{Node, SECOND, at, key, sync};
 
 fn member(name: &str) -> Key {
     key().with_member(name).unwrap()
@@ -63,10 +63,10 @@ fn a_node_that_has_seen_a_key_expire_takes_its_extension() {
     let mut nodes = [Node::new(1), Node::new(2)];
     let value = Value::new("v").expiring(at(5 * SECOND));
     let session = write(&mut nodes[0], 1, key(), Some(value));
-    nodes[1].receive(session, SECOND, false);
+    nodes[1].receive(session, SECOND);
     let extension = expire(&mut nodes[0], 4, Some(100));
     nodes[1].free(30 * SECOND);
-    nodes[1].receive(extension, 30 * SECOND, false);
+    nodes[1].receive(extension, 30 * SECOND);
     assert!(sync(&mut nodes, &[0, 1], 30 * SECOND));
     assert!(nodes.iter().all(|node| node.is_alive(at(50 * SECOND))));
 }
@@ -75,12 +75,12 @@ fn a_node_that_has_seen_a_key_expire_takes_its_extension() {
 fn each_life_of_a_counter_has_its_own_shares() {
     let mut nodes = [Node::new(1), Node::new(2)];
     for write in [increment(&mut nodes[0], 1, 0), expire(&mut nodes[0], 2, Some(5))] {
-        nodes[1].receive(write, SECOND, false);
+        nodes[1].receive(write, SECOND);
     }
     let extension = expire(&mut nodes[1], 4, Some(100));
     increment(&mut nodes[0], 6, 1);
     counts(&nodes[0], 6, &[1]);
-    nodes[0].receive(extension, 7 * SECOND, false);
+    nodes[0].receive(extension, 7 * SECOND);
     counts(&nodes[0], 8, &[0, 1]);
 }
 
@@ -89,7 +89,7 @@ fn each_start_of_a_process_has_its_own_shares() {
     let mut nodes = [Node::new(1), Node::new(2)];
     for number in 0..2 {
         let write = increment(&mut nodes[0], 1, number);
-        nodes[1].receive(write, SECOND, false);
+        nodes[1].receive(write, SECOND);
     }
     // The second increment was not on its disk.
     nodes[0].log.pop();
@@ -114,14 +114,19 @@ fn a_restart_brings_no_forgotten_life_back() {
 }
 
 #[test]
-fn what_a_member_with_the_same_horizon_holds_was_not_removed() {
+fn a_comparison_removes_a_forgotten_life_that_a_restart_brought_back() {
     let mut nodes = [Node::new(1), Node::new(2)];
-    write(&mut nodes[0], 1, member("a"), Some(Value::nothing()));
+    increment(&mut nodes[0], 1, 0);
+    expire(&mut nodes[0], 2, Some(5));
+    increment(&mut nodes[0], 6, 1);
+    assert!(sync(&mut nodes, &[0, 1], 7 * SECOND));
     for node in &mut nodes {
-        node.certify(10 * SECOND);
+        node.certify(50 * SECOND);
     }
-    compare(&mut nodes, (0, 1), 11 * SECOND);
-    assert!(nodes[1].is_alive(at(11 * SECOND)));
+    expire(&mut nodes[0], 60, Some(100));
+    nodes[0].restart();
+    assert!(sync(&mut nodes, &[0, 1], 61 * SECOND));
+    counts(&nodes[1], 61, &[1]);
 }
 
 #[test]
@@ -131,10 +136,10 @@ fn a_removed_counter_does_not_come_back_with_a_late_increment() {
     let removal = write(&mut nodes[1], 5, key(), None);
     let late = increment(&mut nodes[0], 20, 1);
     nodes[1].certify(10 * SECOND);
-    nodes[1].receive(late.clone(), 20 * SECOND, false);
-    nodes[0].receive(removal, 20 * SECOND, false);
+    nodes[1].receive(late.clone(), 20 * SECOND);
+    nodes[0].receive(removal, 20 * SECOND);
     nodes[0].certify(10 * SECOND);
-    nodes[0].receive(late, 20 * SECOND, false);
+    nodes[0].receive(late, 20 * SECOND);
     for node in &nodes {
         counts(node, 20, &[]);
     }
@@ -151,8 +156,8 @@ fn a_removed_member_stays_removed_when_its_key_expires() {
     // Another node has extended the key in time, and sends what it holds.
     let version = Node::new(2).stamp(5 * SECOND - 1);
     let extension = Value::lifetime(Some(at(100 * SECOND)));
-    node.receive(KeyedEntry::new(key(), Entry::live(version, extension)), 30 * SECOND, false);
-    node.receive(added, 30 * SECOND, false);
+    node.receive(KeyedEntry::new(key(), Entry::live(version, extension)), 30 * SECOND);
+    node.receive(added, 30 * SECOND);
     assert!(!node.living(at(31 * SECOND)).contains_key(&member("a")));
 }
 

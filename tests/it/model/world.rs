@@ -166,7 +166,7 @@ impl World {
         self.messages.shuffle(&mut self.random);
         for (to, write) in std::mem::take(&mut self.messages) {
             let clock = self.clock(to);
-            self.nodes[to].receive(write, clock, false);
+            self.nodes[to].receive(write, clock);
         }
     }
 
@@ -189,7 +189,7 @@ impl World {
             self.messages.remove(place);
         }
         let clock = self.clock(to);
-        self.nodes[to].receive(write, clock, false);
+        self.nodes[to].receive(write, clock);
     }
 
     fn are_apart(&self, a: usize, b: usize) -> bool {
