@@ -58,6 +58,26 @@ impl<'a> BodyMemory<'a> {
         let before = self.taken.fetch_add(bytes, Ordering::Relaxed);
         if before + bytes <= self.max { Ok(held) } else { Err(overloaded()) }
     }
+
+    /// An empty reservation, which can be [resized](Self::resize).
+    pub(crate) const fn take_nothing(self) -> ReservedMemory<'a> {
+        ReservedMemory { taken: self.taken, bytes: 0 }
+    }
+
+    /// Changes a reservation to this length. If there is not enough memory, it stays as it was.
+    pub(crate) fn resize(
+        self,
+        held: &mut ReservedMemory<'a>,
+        bytes: usize,
+    ) -> Result<(), ApiError> {
+        if bytes > held.bytes {
+            held.bytes += std::mem::take(&mut self.take(bytes - held.bytes)?.bytes);
+        } else if bytes < held.bytes {
+            self.taken.fetch_sub(held.bytes - bytes, Ordering::Relaxed);
+            held.bytes = bytes;
+        }
+        Ok(())
+    }
 }
 
 /// Reserved memory. It is released when dropped.

@@ -399,6 +399,22 @@ fn long_replies_are_sent_in_parts_and_nothing_is_done_twice() {
 }
 
 #[test]
+fn a_client_can_send_a_long_pipeline_before_it_reads() {
+    let node = start();
+    let mut client = connect(&node);
+    // In each direction, this is more than the sockets hold.
+    let (long, count) = ("x".repeat(10_000), 3_000);
+    for _ in 0..count {
+        client.send(&["ECHO", &long]).unwrap();
+        client.send(&["INCR", "n"]).unwrap();
+    }
+    for number in 1..=count {
+        assert!(client.read().unwrap() == Reply::text(&long));
+        assert_eq!(client.read().unwrap(), Reply::Number(number));
+    }
+}
+
+#[test]
 fn clients_that_leave_while_they_wait_are_gone() {
     let node = start();
     for (command, more) in [("BLPOP list 0", 0), ("BLPOP list 0", 1 << 20), ("WAIT 1 0", 0)] {
@@ -448,6 +464,38 @@ fn a_token_says_what_a_client_may_do() {
     // Whoever speaks without TLS gets no reply.
     let mut plain = connect(&node);
     assert!(plain.try_call("PING").is_err());
+}
+
+#[test]
+fn a_client_that_waits_gets_nothing_after_its_token_was_revoked() {
+    let setup = Setup::new();
+    let old = token(&setup, "old", "write", &[]);
+    let node = setup.args(REDIS).args(TOKENS).start();
+    let with = |token: &str| {
+        let mut client = connect(&node);
+        eventually("the token is accepted", PATIENCE, || {
+            client.call(&format!("AUTH {token}"));
+            is(client.call("SET k v") == Reply::text("OK"), node.log())
+        });
+        client
+    };
+    let (mut subscriber, mut worker, mut other) = (with(&old), with(&old), with(&old));
+    subscriber.call("SUBSCRIBE news");
+    worker.send(&["BLPOP", "jobs", "0"]).unwrap();
+    // Its token is the last one to be checked again.
+    other.call(&format!("AUTH {old}"));
+    std::fs::remove_file(node.setup().dir().join("tokens.yml")).unwrap();
+    let new = token(node.setup(), "new", "write", &[]);
+    node.signal("HUP");
+    eventually("the token is revoked", PATIENCE, || {
+        is(matches!(other.call("GET k"), Reply::Error(_)), node.log())
+    });
+    let mut client = with(&new);
+    client.call("PUBLISH news secret");
+    assert_eq!(subscriber.read().unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    client.call("RPUSH jobs secret");
+    worker.read().unwrap().refused("NOAUTH");
+    assert_eq!(client.call("LLEN jobs").number(), 1);
 }
 
 #[test]

@@ -9,32 +9,32 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::adapters::clients::admission::{BodyMemory, ReservedMemory};
+use crate::adapters::clients::admission::BodyMemory;
 use crate::adapters::resp::commands::batch::Batch;
 use crate::adapters::resp::commands::command::{Command, Flags};
 use crate::adapters::resp::commands::context::check_arity;
 use crate::adapters::resp::protocol::parser::{Argument, Limits, Parser};
 use crate::adapters::resp::protocol::reply::CommandError;
+use crate::adapters::yield_to_ready_tasks::yield_to_ready_tasks;
 use crate::ports::ChangeWaiter;
 
+use super::client_stream::ClientStream;
 use super::session::{Flow, ReplyMode, SENT_BYTES, Session};
-use super::waiting::{End, blocking_timeout, client_gone};
+use super::waiting::{End, blocking_timeout};
 
-/// How much space there is for the next read at least.
-const READ_BYTES: usize = 16 * 1_024;
-
-/// How many commands are carried out together.
+/// How many commands are carried out together. No further one is added once they have this many bytes.
 const MAX_COMMANDS: usize = 1_000;
+const MAX_COMMAND_BYTES: usize = 1 << 20;
 
 /// The maximum number of arguments of a command.
 const MAX_ARGUMENTS: usize = 1_024 * 1_024;
 
-/// Buffers of idle connections are not kept if they are larger.
+/// Reply buffers of idle connections are not kept if they are larger.
 const KEPT_BYTES: usize = 64 * 1_024;
 
 /// A command that has arrived. Its arguments are in the buffer, or, if they were in quotes, in one of their own.
@@ -54,35 +54,40 @@ impl Received {
     }
 }
 
-pub(super) struct Connection<S> {
-    stream: S,
+/// Serves a client until it or the node closes the connection.
+pub(super) async fn serve_connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
     session: Session,
-    buffer: BytesMut,
+) -> io::Result<()> {
+    let services = Arc::clone(&session.services);
+    let memory =
+        BodyMemory::new(&services.metrics.pending_bytes, services.options.max_pending_bytes());
+    let stream = ClientStream::new(stream, memory);
+    let killed = Box::pin(session.info.kill.clone().cancelled_owned());
+    Connection { stream, session, parser: Parser::default(), killed }.serve().await
+}
+
+struct Connection<'a, S> {
+    stream: ClientStream<'a, S>,
+    session: Session,
     parser: Parser,
     /// Completes when the connection is to be closed. Kept here, so that it need not be set up for every read.
     killed: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    pub(super) fn new(stream: S, session: Session) -> Self {
-        let killed = Box::pin(session.info.kill.clone().cancelled_owned());
-        Self { stream, session, buffer: BytesMut::new(), parser: Parser::default(), killed }
-    }
-
-    /// Serves the client until it or the node closes the connection.
-    pub(super) async fn serve(mut self) -> io::Result<()> {
-        let services = Arc::clone(&self.session.services);
-        let room =
-            BodyMemory::new(&services.metrics.pending_bytes, services.options.max_pending_bytes());
-        let mut _held: Option<ReservedMemory<'_>> = None;
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+    async fn serve(mut self) -> io::Result<()> {
         loop {
             let (received, end, wrong) = self.take_complete();
+            let is_full = received.len() >= MAX_COMMANDS || end >= MAX_COMMAND_BYTES;
             let has_received = !received.is_empty();
             if has_received {
+                if self.session.check_token() == Flow::Close {
+                    return self.end().await;
+                }
                 // Even if the client never stops sending.
                 self.session.take_messages();
-                self.session.check_token();
-                let buffer = self.buffer.split_to(end).freeze();
+                let buffer = self.stream.input.split_to(end).freeze();
                 self.parser = Parser::default();
                 if self.carry_out(received, &buffer).await? == Flow::Close {
                     return self.end().await;
@@ -92,31 +97,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.session.reply.error(&error);
                 return self.end().await;
             }
-            if has_received {
+            if is_full {
+                // A long pipeline must not hold up other clients.
+                yield_to_ready_tasks().await;
+            }
+            if has_received && self.session.reply.bytes.len() <= SENT_BYTES {
                 continue;
             }
+            let known = self.stream.input.len();
             self.send().await?;
+            if has_received || self.stream.input.len() > known {
+                continue;
+            }
             // Clients of a pool notice that, and connect to another node.
-            let is_winding_down = services.metrics.connections.open.is_closed();
-            if is_winding_down && self.buffer.is_empty() {
+            let is_winding_down = self.session.services.metrics.connections.open.is_closed();
+            if is_winding_down && self.stream.input.is_empty() {
                 return self.end().await;
             }
-            if self.buffer.len() > KEPT_BYTES {
-                _held = None;
-                match room.take(self.buffer.len()) {
-                    Ok(held) => _held = Some(held),
-                    Err(refused) => {
-                        self.session.reply.error(&format!("BUSY {}", refused.message).into());
-                        return self.end().await;
-                    }
-                }
-            } else {
-                _held = None;
+            if let Err(refused) = self.stream.count_input() {
+                self.session.reply.error(&format!("BUSY {}", refused.message).into());
+                return self.end().await;
             }
             if !self.read().await? {
                 return Ok(());
             }
         }
+    }
+
+    /// How much the client may send ahead of the replies that it has taken. One client cannot use up the memory for all.
+    fn max_ahead(&self) -> usize {
+        let is_known = self.session.client.is_some();
+        if is_known { self.session.services.options.max_pending_bytes() / 4 } else { 0 }
     }
 
     /// The complete commands in the buffer, the place behind them, and what is wrong with the next one.
@@ -129,8 +140,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             Limits::UNKNOWN_CLIENT
         };
         let (mut received, mut end) = (Vec::new(), 0);
-        while received.len() < MAX_COMMANDS {
-            match self.parser.next(&self.buffer, limits) {
+        while received.len() < MAX_COMMANDS && end < MAX_COMMAND_BYTES {
+            match self.parser.next(&self.stream.input, limits) {
                 Ok(Some(arguments)) => {
                     end = self.parser.end();
                     received.push(match self.parser.quoted.take() {
@@ -188,11 +199,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let begun = self.session.reply.bytes.len();
             let blocks = command
                 .filter(|command| command.has(Flags::BLOCKS) && self.session.queued.is_none());
+            let max_ahead = self.max_ahead();
             let flow = match blocks.filter(|_| self.session.client.is_some()) {
                 Some(command) => self.block(command, &slices).await?,
                 None if command.is_some_and(|command| command.name == "wait") => tokio::select! {
                     flow = self.session.handle(&slices) => flow,
-                    () = client_gone(&mut self.stream, &mut self.buffer) => Flow::Close,
+                    () = self.stream.read_ahead(max_ahead) => Flow::Close,
                 },
                 None => self.session.handle(&slices).await,
             };
@@ -268,6 +280,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 End::Changed => {
                     self.session.reply.bytes.clear();
+                    if self.session.check_token() == Flow::Close {
+                        return Ok(Flow::Close);
+                    }
                     self.session.is_waiting = true;
                 }
                 End::Unblocked => {
@@ -280,8 +295,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
+    /// If the client sends too much meanwhile, nobody could notice any more that it has gone. So then it counts as gone.
     async fn wait_for(&mut self, changes: &mut dyn ChangeWaiter, deadline: Option<Instant>) -> End {
-        let info = Arc::clone(&self.session.info);
+        let (info, max_ahead) = (Arc::clone(&self.session.info), self.max_ahead());
         tokio::select! {
             () = changes.next() => End::Changed,
             () = reached(deadline) => End::TimedOut,
@@ -290,18 +306,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 let with_error = info.unblocked_by.load(Ordering::Relaxed) == 2;
                 if with_error { End::Unblocked } else { End::TimedOut }
             }
-            () = client_gone(&mut self.stream, &mut self.buffer) => End::Closed,
+            () = self.stream.read_ahead(max_ahead) => End::Closed,
         }
     }
 
     /// Sends all replies.
     async fn send(&mut self) -> io::Result<()> {
+        let max_ahead = self.max_ahead();
         let reply = &mut self.session.reply.bytes;
         if reply.is_empty() {
             return Ok(());
         }
-        self.stream.write_all(reply).await?;
-        self.stream.flush().await?;
+        self.stream.send(reply, max_ahead).await?;
         reply.clear();
         if reply.capacity() > KEPT_BYTES {
             *reply = Vec::new();
@@ -315,11 +331,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.stream.shutdown().await
     }
 
-    /// Waits for more commands, and meanwhile passes messages on. Returns `false` when the connection ends.
+    /// Waits for more commands, or for messages to pass on. Returns `false` when the connection ends.
     async fn read(&mut self) -> io::Result<bool> {
         let options = &self.session.services.options;
         // Whoever has begun a command, or has to show a token, must go on.
-        let limit = if !self.buffer.is_empty() {
+        let limit = if !self.stream.input.is_empty() {
             Some(options.body_read_timeout())
         } else if self.session.client.is_none() {
             Some(options.initial().header_read_timeout)
@@ -327,28 +343,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             None
         };
         let deadline = limit.map(|limit| Instant::now() + limit);
-        // An empty buffer is used again from its beginning, which is still in the processor's cache.
-        let is_reused = self.buffer.is_empty() && self.buffer.try_reclaim(READ_BYTES);
-        if !is_reused && self.buffer.capacity() - self.buffer.len() < READ_BYTES / 4 {
-            self.buffer.reserve(READ_BYTES);
-        }
         let is_subscribed = self.session.is_subscribed();
-        loop {
-            tokio::select! {
-                biased;
-                read = self.stream.read_buf(&mut self.buffer) => return Ok(read? > 0),
-                () = &mut self.killed => return Ok(false),
-                Some(message) = self.session.inbox.1.recv(), if is_subscribed => {
-                    self.session.inbox.0.note_taken(&message);
-                    message.push(&mut self.session.reply);
-                    self.session.take_messages();
-                    if self.session.inbox.0.has_lost_messages() {
-                        return Ok(false);
-                    }
-                    self.send().await?;
+        tokio::select! {
+            biased;
+            read = self.stream.read() => read,
+            () = &mut self.killed => Ok(false),
+            Some(message) = self.session.inbox.1.recv(), if is_subscribed => {
+                if self.session.check_token() == Flow::Close {
+                    return Ok(false);
                 }
-                () = reached(deadline) => return Ok(false),
+                self.session.inbox.0.note_taken(&message);
+                message.push(&mut self.session.reply);
+                self.session.take_messages();
+                Ok(!self.session.inbox.0.has_lost_messages())
             }
+            () = reached(deadline) => Ok(false),
         }
     }
 }

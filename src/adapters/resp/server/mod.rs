@@ -1,6 +1,7 @@
 //! Connections: accepting them, their state, and the commands that concern them or the node.
 
 pub(crate) mod client_calls;
+mod client_stream;
 mod clients;
 mod coalescer;
 mod connection;

@@ -20,7 +20,7 @@ use crate::adapters::clients::shutdown::Shutdown;
 use crate::ports::{Authenticator, ClientApi};
 
 use super::coalescer::Coalescer;
-use super::connection::Connection;
+use super::connection::serve_connection;
 use super::session::{Services, Session};
 use super::shared::RedisPrograms;
 
@@ -138,7 +138,7 @@ pub async fn serve_stream(
     });
     let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let info = services.shared.clients.connect(nowhere, nowhere, &shutdown.close);
-    Connection::new(stream, Session::new(services, info)).serve().await
+    serve_connection(stream, Session::new(services, info)).await
 }
 
 /// Serves one client.
@@ -156,8 +156,8 @@ async fn serve_client(
         services.shared.clients.connect(stream.peer_addr()?, stream.local_addr()?, &shutdown.close);
     let session = Session::new(Arc::clone(&services), info);
     let socket = Socket::new(stream, outgoing);
-    let Some(tls) = tls else { return Connection::new(socket, session).serve().await };
+    let Some(tls) = tls else { return serve_connection(socket, session).await };
     let handshake = TlsAcceptor::from(tls.load_full()).accept(socket);
     let stream = timeout(options.initial().header_read_timeout, handshake).await??;
-    Connection::new(stream, session).serve().await
+    serve_connection(stream, session).await
 }

@@ -347,13 +347,15 @@ impl Session {
         databases::key(self.db, name)
     }
 
-    /// A token can be revoked while its client is connected.
-    pub(crate) fn check_token(&mut self) {
-        let Some((token, checked)) = &mut self.token else { return };
+    /// A token can be revoked while its client is connected. Then its commands are refused. A subscriber sends none, so it is
+    /// disconnected.
+    pub(crate) fn check_token(&mut self) -> Flow {
+        let Some((token, checked)) = &mut self.token else { return Flow::Continue };
         if checked.elapsed() > CHECKED_AGAIN_AFTER {
             *checked = Instant::now();
             self.client = self.services.access.identify(token).ok();
         }
+        if self.client.is_none() && self.is_subscribed() { Flow::Close } else { Flow::Continue }
     }
 }
 

@@ -2,15 +2,9 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
-use tokio::io::{AsyncRead, AsyncReadExt};
-
 use crate::adapters::resp::commands::command::Command;
 use crate::adapters::resp::protocol::numbers::parse_float;
 use crate::adapters::resp::protocol::reply::CommandError;
-
-/// How much a client may send while it waits.
-const MAX_SENT_AHEAD: usize = 256 * 1_024;
 
 /// How a wait for other clients ended.
 pub(super) enum End {
@@ -18,12 +12,6 @@ pub(super) enum End {
     TimedOut,
     Unblocked,
     Closed,
-}
-
-/// Returns when a client that waits has closed the connection. What it sends until then is for later. If that is too much, nobody
-/// could notice any more that the client has gone, so it counts as gone.
-pub(super) async fn client_gone(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) {
-    while buffer.len() < MAX_SENT_AHEAD && matches!(stream.read_buf(buffer).await, Ok(1..)) {}
 }
 
 /// How long a command waits; `None` means for ever.
