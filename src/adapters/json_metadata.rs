@@ -80,7 +80,7 @@ impl JsonMetadata {
         *names = Names::Unknown;
         let draft = self.path.with_extension("new");
         let mut file = open_draft(&draft)?;
-        keep_room(&file, text.len());
+        preallocate_metadata(&file, text.len());
         let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
         if length > text.len().saturating_add(MAX_BLANKS) {
             file.set_len(0)?;
@@ -93,7 +93,7 @@ impl JsonMetadata {
         self.sync_names()?;
         *names = Names::Durable;
         if let Ok(next) = open_draft(&draft) {
-            keep_room(&next, text.len());
+            preallocate_metadata(&next, text.len());
         }
         Ok(())
     }
@@ -143,7 +143,7 @@ fn swap_in(draft: &Path, path: &Path) -> io::Result<()> {
 /// Allocates space for metadata of this length and some more. Errors are ignored here, because the next write will
 /// report them.
 #[cfg(target_os = "linux")]
-fn keep_room(file: &File, metadata_bytes: usize) {
+fn preallocate_metadata(file: &File, metadata_bytes: usize) {
     use rustix::fs::{FallocateFlags, fallocate};
     let bytes = (metadata_bytes as u64 + 2 * ROOM_BYTES) / ROOM_BYTES * ROOM_BYTES;
     if let Err(error) = fallocate(file, FallocateFlags::KEEP_SIZE, 0, bytes) {
@@ -152,7 +152,7 @@ fn keep_room(file: &File, metadata_bytes: usize) {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn keep_room(_file: &File, _metadata_bytes: usize) {}
+fn preallocate_metadata(_file: &File, _metadata_bytes: usize) {}
 
 #[async_trait]
 impl MetadataStore for JsonMetadata {

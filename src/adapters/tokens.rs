@@ -146,7 +146,7 @@ pub fn create(
     Ok(token)
 }
 
-/// An entry of the file. Text is quoted like in JSON.
+/// An entry of the file. Text is quoted as in JSON.
 fn entry(name: &str, role: Role, prefixes: &[String], token: &str) -> String {
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
     let hash = hexadecimal(&Sha256::digest(token));
@@ -166,7 +166,7 @@ fn write_beside(path: &Path, text: &str) -> io::Result<()> {
     let draft = PathBuf::from(draft);
     let written = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft);
     let mut file = written?;
-    let done = like(path, &file)
+    let done = copy_owner_and_mode(path, &file)
         .and_then(|()| file.write_all(text.as_bytes()))
         .and_then(|()| file.sync_all())
         .and_then(|()| fs::rename(&draft, path));
@@ -177,7 +177,7 @@ fn write_beside(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Copies the owner and the mode of the file that will be replaced, so that the node can still read it.
-fn like(path: &Path, file: &File) -> io::Result<()> {
+fn copy_owner_and_mode(path: &Path, file: &File) -> io::Result<()> {
     let old = match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         old => old?,

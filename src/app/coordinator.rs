@@ -383,7 +383,7 @@ impl Coordinator {
         key: &Key,
         value: Option<&Value>,
     ) -> Result<Duration, ClientError> {
-        if self.hooks.asks_nobody() {
+        if self.hooks.has_no_veto_hooks() {
             return Ok(Duration::ZERO);
         }
         let since = Instant::now();

@@ -104,7 +104,7 @@ impl KeyedEntry {
     /// A freed value becomes a lost one if its key lives. Its sender may not know yet that the key was extended. `whole` is
     /// what the receiver holds of the key, without parts.
     #[must_use]
-    pub fn lost_if_alive(mut self, whole: KeyState, now: Timestamp) -> Self {
+    pub fn mark_lost_if_key_is_live(mut self, whole: KeyState, now: Timestamp) -> Self {
         if !self.entry.is_freed() {
             return self;
         }

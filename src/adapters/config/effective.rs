@@ -119,7 +119,7 @@ impl Settings {
     }
 
     /// The message for a valid configuration.
-    pub fn found_fine(&self) -> String {
+    pub fn validation_summary(&self) -> String {
         let count = |kind| self.all().filter(|(_, s)| s.source.kind() == kind).count();
         let file = match &self.file {
             Some(path) => format!("{} from {}", count("file"), path.display()),
@@ -286,7 +286,11 @@ mod tests {
         assert!(!all.contains("token?more"), "{all}");
         let json: Json = serde_json::from_str(&json).unwrap();
         assert_eq!(json["webhooks"][0]["name"], "s");
-        assert!(settings.found_fine().contains("2 from"), "{}", settings.found_fine());
+        assert!(
+            settings.validation_summary().contains("2 from"),
+            "{}",
+            settings.validation_summary()
+        );
         // A hidden URL is not accepted as a URL.
         std::fs::write(&file, shown).unwrap();
         let refused = ConfigInputs::new(Flags::parse(&["--config", &path]), []).load().unwrap_err();

@@ -62,7 +62,10 @@ impl Security {
     /// Checks the rules between settings.
     pub(super) fn check(&self, from: &Reader<'_>) -> Vec<Mistake> {
         let mut mistakes: Vec<_> =
-            [apart(from, &HTTP_TLS), apart(from, &PEER_TLS)].into_iter().flatten().collect();
+            [check_set_together(from, &HTTP_TLS), check_set_together(from, &PEER_TLS)]
+                .into_iter()
+                .flatten()
+                .collect();
         if self.metrics_need_token && self.tokens.is_none() {
             let place = from.place("metrics_need_token");
             let text = format!("{place} is set, but tokens is not; set tokens, too");
@@ -101,7 +104,7 @@ pub(super) enum Purpose {
 }
 
 /// The error for keys that must be set together, if only some of them are.
-fn apart(from: &Reader<'_>, keys: &'static [&'static str]) -> Option<Mistake> {
+fn check_set_together(from: &Reader<'_>, keys: &'static [&'static str]) -> Option<Mistake> {
     let (given, missing): (Vec<&str>, Vec<&str>) = keys.iter().partition(|key| from.has(key));
     let (given, missing) = (given.first()?, missing.first()?);
     let text = format!(

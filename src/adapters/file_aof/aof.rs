@@ -23,7 +23,7 @@ use super::options::AofOptions;
 use super::read::device::evict_cached_pages;
 use super::read::owner::read_own;
 use super::read::parallel_replay::ParallelReplay;
-use super::read::tail::end_with_records;
+use super::read::tail::truncate_after_last_record;
 use super::snapshot::background::run_in_background;
 use super::snapshot::backup::OpenLog;
 use super::snapshot::compaction::{draft_snapshot, remove_superseded};
@@ -216,7 +216,7 @@ fn recover_log(
     let (replayed, begun) = match read {
         None => (Replayed::default(), options.segments().begin(1, 1)?),
         Some((replayed, end)) => {
-            end_with_records(&end)?;
+            truncate_after_last_record(&end)?;
             let (valid_bytes, next_sequence) = (end.valid_bytes, end.next_sequence);
             let position = Position { valid_bytes, next_sequence };
             older.bytes = replayed.bytes.saturating_sub(valid_bytes);

@@ -77,7 +77,7 @@ pub(super) fn entry_from_wire(entry: &wire::Entry) -> Result<Entry, Malformed> {
     }
     // Copied, so that the value does not keep the whole frame in memory.
     let value = Value::from_parts(entry.kind, value, entry.until.map(Timestamp::from_nanos));
-    let invalid = || Malformed(format!("a value that is not of its kind, {}", entry.kind));
+    let invalid = || Malformed(format!("invalid value for kind {}", entry.kind));
     Ok(Entry::live(version, value.ok_or_else(invalid)?))
 }
 

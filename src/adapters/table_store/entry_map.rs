@@ -1,7 +1,7 @@
 //! `EntryMap`: a hash table of entries that leaves little memory empty.
 //!
-//! The entries are in a vector, which grows by a fifth at a time. Only their places are in a hash table, which doubles. So what is
-//! empty are mostly places of 5 bytes, not entries of 32.
+//! The entries are in a vector, which grows by a fifth at a time. The hash table, which doubles, holds only their
+//! indexes. So most unused capacity costs 5 bytes per slot, not 32.
 
 use std::hash::BuildHasher;
 use std::ops::Range;

@@ -146,12 +146,17 @@ impl TableStore {
         let after = previous.clone().merge(entry.into());
         self.replace(table, (hash, &key), &previous, after);
         // As in `KeyState::after`.
-        self.revalue(table, (hash, &key), &KeyChange::Lose { after: Timestamp::ZERO });
+        self.apply_key_change(table, (hash, &key), &KeyChange::Lose { after: Timestamp::ZERO });
         Merged::Applied { previous }
     }
 
     /// Frees or loses the values of a key and its parts, of which there may be many. Returns whether any has changed.
-    pub(super) fn revalue(&self, table: &mut Table, key: Hashed<'_>, change: &KeyChange) -> bool {
+    pub(super) fn apply_key_change(
+        &self,
+        table: &mut Table,
+        key: Hashed<'_>,
+        change: &KeyChange,
+    ) -> bool {
         let before = table.read(key.1);
         let life = before.life();
         let own = before.own.as_ref().and_then(|own| change.free_or_mark_lost(life, None, own));

@@ -310,7 +310,7 @@ impl Store for TableStore {
         let hash = KeyHash::of_whole(key);
         let mut table = self.table(hash).write();
         if matches!(change, KeyChange::Free { .. } | KeyChange::Lose { .. }) {
-            return self.revalue(&mut table, (hash, key), change);
+            return self.apply_key_change(&mut table, (hash, key), change);
         }
         let before = table.read(key);
         let Some(after) = before.changed(change) else { return false };

@@ -127,7 +127,7 @@ impl Sides {
         let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
         let clients = clients.build().map_err(|error| no_authority(error.to_string()))?;
         let clients = ClusterMember { clients, cluster: cluster.clone() };
-        believed(&servers, &clients, &chain, cluster).map_err(|error| {
+        verify_own_certificate(&servers, &clients, &chain, cluster).map_err(|error| {
             let wrong = format!(
                 "other nodes would reject this certificate: {error}; expected a certificate for the cluster of this node, issued by the CA in {}",
                 files.ca.display()
@@ -159,7 +159,7 @@ impl Sides {
 }
 
 /// Whether other nodes would accept this certificate, both from a server and from a client.
-fn believed(
+fn verify_own_certificate(
     servers: &WebPkiServerVerifier,
     clients: &ClusterMember,
     chain: &[CertificateDer<'_>],

@@ -66,7 +66,7 @@ pub(crate) fn config(
     let text = match *command {
         ConfigCommand::Check => {
             read_files(&config)?;
-            settings.found_fine()
+            settings.validation_summary()
         }
         ConfigCommand::Show { with_sources, json } => {
             settings.shown(ShowForm { with_sources, json })

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::adapters::http::{Answered, HttpClient, Remote};
 use crate::app::daemon::errors::RunError;
 
-use super::ask::taken;
+use super::ask::parse_response;
 
 /// How long a node may take to accept a connection, and to answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,11 +53,11 @@ impl Session {
             let failed = match self.try_ask(path, body.clone()).await {
                 Ok(answered) if answered.status == StatusCode::SERVICE_UNAVAILABLE => {
                     self.has_answered = true;
-                    taken::<T>(&answered).err().map(|error| error.to_string())
+                    parse_response::<T>(&answered).err().map(|error| error.to_string())
                 }
                 Ok(answered) => {
                     self.has_answered = true;
-                    return taken(&answered);
+                    return parse_response(&answered);
                 }
                 Err(error) => Some(error.to_string()),
             };

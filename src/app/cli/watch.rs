@@ -15,7 +15,7 @@ use crate::adapters::config::ConfigInputs;
 use crate::adapters::http::{Answered, HttpClient, Remote};
 use crate::app::daemon::errors::RunError;
 
-use super::ask::{ErrorAnswer, escape_json_control_chars, taken};
+use super::ask::{ErrorAnswer, escape_json_control_chars, parse_response};
 use super::command_error::CommandError;
 use super::remote::{ADDR_HELP, Login, address};
 
@@ -106,7 +106,7 @@ async fn follow(
     if !status.is_success() {
         let body =
             body.collect().await.map(http_body_util::Collected::to_bytes).unwrap_or_default();
-        let refused = taken::<ErrorAnswer>(&Answered { status, body }).err();
+        let refused = parse_response::<ErrorAnswer>(&Answered { status, body }).err();
         return match refused {
             // The node is starting or stopping.
             Some(refused) if status.as_u16() == 503 => Ok(refused.to_string()),
@@ -129,7 +129,7 @@ async fn follow(
             }
             Ok(Some(Err(error))) => return Ok(error.to_string()),
             Ok(None) => return Ok("the node closed the connection".to_owned()),
-            Err(_) => return Ok("nothing came for too long".to_owned()),
+            Err(_) => return Ok("timed out waiting for data from the node".to_owned()),
         }
     }
 }

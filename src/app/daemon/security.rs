@@ -165,7 +165,7 @@ fn of_tokens(error: &TokenError) -> String {
         TokenError::Io { error, .. } => unreadable(error),
         TokenError::Wrong { .. } => "see docs/security.md",
     };
-    told("tokens", error, way_out)
+    format_setting_error("tokens", error, way_out)
 }
 
 /// What is wrong with each of these files, with the setting that names it, and what to do.
@@ -184,7 +184,7 @@ fn of_files(group: &str, named: &[(&str, &PathBuf)], errors: &TlsErrors) -> Vec<
             }
             _ => made,
         };
-        told(key, error, way_out)
+        format_setting_error(key, error, way_out)
     };
     errors.0.iter().map(tell).collect()
 }
@@ -196,7 +196,7 @@ fn unreadable(error: &io::Error) -> &'static str {
     }
 }
 
-fn told(key: &str, error: &impl Display, way_out: &str) -> String {
+fn format_setting_error(key: &str, error: &impl Display, way_out: &str) -> String {
     format!("{key}: {error}; {way_out}")
 }
 

@@ -52,7 +52,7 @@ impl HookChain {
     }
 
     /// Whether no hook may refuse anything.
-    pub(crate) fn asks_nobody(&self) -> bool {
+    pub(crate) fn has_no_veto_hooks(&self) -> bool {
         self.rules.is_empty() && self.vetoers.is_empty()
     }
 

@@ -150,7 +150,7 @@ impl Announcer {
             let mut missing = met.unmet(listed.into_iter().flatten().collect(), &known);
             missing.extend(down.chain(behind).map(|member| member.grpc_addr.clone()));
             missing.extend(self.members.peer_states().take_unconfirmed_addrs());
-            let found = join_all(missing.iter().map(|addr| self.look_at(addr, &known))).await;
+            let found = join_all(missing.iter().map(|addr| self.probe_address(addr, &known))).await;
             for (addr, found) in missing.iter().zip(found) {
                 if let Some(found) = found {
                     met.note(addr, found);
@@ -160,7 +160,7 @@ impl Announcer {
     }
 
     /// The member at an address, if there is one.
-    async fn look_at(&self, addr: &str, known: &MemberView) -> Option<Member> {
+    async fn probe_address(&self, addr: &str, known: &MemberView) -> Option<Member> {
         match self.announce_to(addr).await {
             Ok(found) => {
                 warn_about_duplicate(known, &found);

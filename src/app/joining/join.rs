@@ -200,7 +200,7 @@ impl Joining {
     fn has_unacquainted_members(&self, round: &Round) -> bool {
         let joined: Vec<_> = round.joined().collect();
         let joins = self.members.view().me().phase == Phase::Joining;
-        let strangers = joins && self.members.peer_states().are_apart(&joined);
+        let strangers = joins && self.members.peer_states().any_unknown_to_each_other(&joined);
         if strangers {
             tracing::warn!("not joined yet: members that answered do not know each other");
         }

@@ -81,7 +81,7 @@ impl PeerStates {
     }
 
     /// Whether two of these members do not know each other.
-    pub(crate) fn are_apart(&self, members: &[NodeId]) -> bool {
+    pub(crate) fn any_unknown_to_each_other(&self, members: &[NodeId]) -> bool {
         let stated = self.stated.lock();
         let knows = |one, other| {
             one == other || stated.get(one).is_none_or(|stated| stated.knows.contains(other))
@@ -129,16 +129,16 @@ mod tests {
         let peer_states = PeerStates::default();
         let ids = [1, 2].map(NodeId::new);
         // Nothing is known about members that have announced nothing.
-        assert!(!peer_states.are_apart(&ids));
+        assert!(!peer_states.any_unknown_to_each_other(&ids));
         peer_states.note(&announced(member(1, Phase::Joined), vec![]), false);
-        assert!(peer_states.are_apart(&ids));
+        assert!(peer_states.any_unknown_to_each_other(&ids));
         peer_states
             .note(&announced(member(1, Phase::Joined), vec![member(2, Phase::Joined)]), false);
         peer_states.note(&announced(member(2, Phase::Joined), vec![member(1, Phase::Left)]), false);
-        assert!(peer_states.are_apart(&ids));
+        assert!(peer_states.any_unknown_to_each_other(&ids));
         peer_states
             .note(&announced(member(2, Phase::Joined), vec![member(1, Phase::Joining)]), false);
-        assert!(!peer_states.are_apart(&ids));
+        assert!(!peer_states.any_unknown_to_each_other(&ids));
     }
 
     #[test]

@@ -218,7 +218,7 @@ impl AntiEntropy {
         }
         let joined: Vec<_> =
             view.peers().filter(|m| m.phase == Phase::Joined).map(|m| m.id).collect();
-        (!self.members.peer_states().are_apart(&joined)).then_some(theirs)
+        (!self.members.peer_states().any_unknown_to_each_other(&joined)).then_some(theirs)
     }
 
     /// Returns the result, and when the last look at the data began, as uptime and on the node clock.

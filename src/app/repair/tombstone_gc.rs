@@ -106,7 +106,9 @@ impl TombstoneGc {
         let now = (self.clock.uptime(), self.clock.now());
         let proposal = evidence.propose(now, nanos(self.grace), &members);
         // There is none if a member has restarted since it was compared.
-        let Some(proposal) = proposal.filter(|p| self.grows(p.horizon)) else { return };
+        let Some(proposal) = proposal.filter(|p| self.advances_horizon_enough(p.horizon)) else {
+            return;
+        };
         memory.last = self.ask(proposal.clone()).await;
         let refused = memory.last.as_ref().map_or(0, |missed| missed.members.len());
         if refused > 0 && refused == proposal.members.len() {
@@ -138,10 +140,10 @@ impl TombstoneGc {
     fn is_worth_it(&self) -> bool {
         let newest = self.clock.now().as_nanos().saturating_sub(nanos(self.grace));
         self.replica.store().stats().tombstones > 0
-            && self.grows(crate::domain::Timestamp::from_nanos(newest))
+            && self.advances_horizon_enough(crate::domain::Timestamp::from_nanos(newest))
     }
 
-    fn grows(&self, horizon: crate::domain::Timestamp) -> bool {
+    fn advances_horizon_enough(&self, horizon: crate::domain::Timestamp) -> bool {
         horizon.nanos_after(self.replica.horizon()) >= (nanos(self.grace) / 10).max(1)
     }
 

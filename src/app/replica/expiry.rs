@@ -80,7 +80,7 @@ impl Replica {
             return write;
         }
         let whole = self.store().read(&write.key.whole());
-        write.lost_if_alive(whole, self.hlc.now())
+        write.mark_lost_if_key_is_live(whole, self.hlc.now())
     }
 
     /// Notes when a key expires, after an entry of it has arrived.

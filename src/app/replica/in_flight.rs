@@ -33,7 +33,7 @@ impl InFlightChanges {
     pub(crate) fn begin(&self) -> Change<'_> {
         loop {
             let epoch = self.epoch.load(Ordering::SeqCst);
-            self.inside_of(epoch).fetch_add(1, Ordering::SeqCst);
+            self.counter_for_epoch(epoch).fetch_add(1, Ordering::SeqCst);
             let change = Change { in_flight: self, epoch };
             // A waiter may have looked between the two steps.
             if self.epoch.load(Ordering::SeqCst) == epoch {
@@ -55,14 +55,14 @@ impl InFlightChanges {
     async fn ended(&self, epoch: usize) {
         loop {
             let left = self.left.notified();
-            if self.inside_of(epoch).load(Ordering::SeqCst) == 0 {
+            if self.counter_for_epoch(epoch).load(Ordering::SeqCst) == 0 {
                 return;
             }
             left.await;
         }
     }
 
-    const fn inside_of(&self, epoch: usize) -> &AtomicUsize {
+    const fn counter_for_epoch(&self, epoch: usize) -> &AtomicUsize {
         let [even, odd] = &self.inside;
         if epoch.is_multiple_of(2) { even } else { odd }
     }
@@ -70,7 +70,7 @@ impl InFlightChanges {
 
 impl Drop for Change<'_> {
     fn drop(&mut self) {
-        if self.in_flight.inside_of(self.epoch).fetch_sub(1, Ordering::SeqCst) == 1 {
+        if self.in_flight.counter_for_epoch(self.epoch).fetch_sub(1, Ordering::SeqCst) == 1 {
             self.in_flight.left.notify_one();
         }
     }

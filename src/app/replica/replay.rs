@@ -52,7 +52,7 @@ impl LogReplay {
     }
 
     /// Also tells hooks what this node has stamped.
-    pub(crate) fn telling(self, me: NodeId, resumption: Option<Resumption>) -> Self {
+    pub(crate) fn with_hook_resumption(self, me: NodeId, resumption: Option<Resumption>) -> Self {
         Self { resumption: resumption.map(|resumption| (me, resumption)), ..self }
     }
 

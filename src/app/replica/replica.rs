@@ -96,7 +96,7 @@ impl Replica {
     pub(crate) async fn replay(&self) -> Result<Replayed, LogError> {
         let horizon = Arc::clone(self.fence.horizon());
         let restorer = LogReplay::new(Arc::clone(&self.store), horizon, Arc::clone(&self.expiries))
-            .telling(self.hlc.node(), self.hooks.resumption());
+            .with_hook_resumption(self.hlc.node(), self.hooks.resumption());
         let found = Arc::clone(restorer.found());
         let replayed = self.log.replay(Box::new(restorer)).await?;
         let marked = found.clock_bound().max(self.horizon());

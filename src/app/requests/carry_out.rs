@@ -84,7 +84,7 @@ impl HomeCalls {
             let now = Instant::now();
             // Nobody waits for the others any more.
             calls.retain(|call| !call.reply.is_closed() && call.deadline > now);
-            if self.hooks.asks_nobody() {
+            if self.hooks.has_no_veto_hooks() {
                 self.carry_out_together(calls).await;
             } else {
                 // Each may be refused, and the next must not have seen what it has written.
@@ -179,7 +179,7 @@ impl HomeCalls {
     /// Hooks see the operations of a program when it has run, and before they take effect. About any other call, they were
     /// asked at the node that the client has called.
     async fn ask_hooks(&self, call: &Waiting, effects: &Effects) -> Result<(), ClientError> {
-        if self.hooks.asks_nobody() || !matches!(call.work, Work::Program(_)) {
+        if self.hooks.has_no_veto_hooks() || !matches!(call.work, Work::Program(_)) {
             return Ok(());
         }
         for write in &effects.written {

@@ -193,7 +193,9 @@ impl HomeCalls {
             }
             HomeAction::Run(program, seen) => {
                 let program = self.programs.get().and_then(|programs| programs.decode(&program));
-                let unknown = || ClientError::NotReady("it does not know this program".into());
+                let unknown = || {
+                    ClientError::NotReady("it cannot decode the forwarded Redis commands".into())
+                };
                 (Work::Program(program.ok_or_else(unknown)?), seen)
             }
             action => (Work::Action(call.key.clone(), action), vec![(call.key, call.seen)]),

@@ -30,7 +30,7 @@ impl HomeCalls {
             let Answer { verdict, wait_times, .. } = done.answer;
             return Ok(ProgramAnswer { reply: done.reply, verdict, wait_times });
         }
-        if !self.hooks.asks_nobody() {
+        if !self.hooks.has_no_veto_hooks() {
             for key in program.keys() {
                 let (kind, origin) = (OpKind::Get, Origin::Client);
                 let read =

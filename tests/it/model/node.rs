@@ -84,7 +84,7 @@ impl Node {
         }
         let now = at(self.clock.max(wall));
         let is_freed = write.entry.is_freed();
-        self.store(write.lost_if_alive(whole, now));
+        self.store(write.mark_lost_if_key_is_live(whole, now));
         if is_freed {
             self.change(&KeyChange::Lose { after: now });
         }

@@ -16,7 +16,7 @@ impl Shared {
     /// Fails the log if its file is gone. Allocates disk space if it runs low.
     pub(crate) fn check_disk(&self) {
         let segment = Arc::clone(&self.state().segment);
-        match segment.disk.check_place(&segment.path) {
+        match segment.disk.check_still_at_path(&segment.path) {
             Ok(()) => self.ask_for_space(),
             Err(error) => self.fail(&LogError::Failed(format!(
                 "{}: deleted, moved or made read-only while in use: {error}; check the file and its volume, then restart the node",

@@ -306,11 +306,11 @@ impl State {
 
     /// Whether the thread has something to do other than writing.
     pub(crate) fn has_other_work(&self) -> bool {
-        self.sync_is_awaited() || self.rotation_goes_on() || self.is_over()
+        self.sync_is_awaited() || self.rotation_needs_thread() || self.is_over()
     }
 
     /// Whether a rotation needs the thread now.
-    fn rotation_goes_on(&self) -> bool {
+    fn rotation_needs_thread(&self) -> bool {
         self.rotation.as_ref().is_some_and(|r| !r.is_prepared || self.writing.is_none())
     }
 

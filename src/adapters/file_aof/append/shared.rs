@@ -87,7 +87,7 @@ impl Shared {
     }
 
     /// Logs once that syncs are too slow.
-    pub(crate) fn tell_lag(&self) {
+    pub(crate) fn warn_fsync_lag(&self) {
         if !self.lag_is_told.swap(true, Ordering::Relaxed) {
             tracing::warn!("fsync is too slow; refusing writes until it catches up");
         }

@@ -201,7 +201,7 @@ impl Writer {
         let now = Instant::now();
         if self.shared.lags(&state, now) {
             drop(state);
-            self.shared.tell_lag();
+            self.shared.warn_fsync_lag();
             return Err(LogError::DurabilityLag);
         }
         if state.queued_bytes() > 0 && state.queued_bytes() + needed > self.limits.bytes {

@@ -30,7 +30,7 @@ pub(crate) trait Disk: Send + Sync {
     fn allocate(&self, from: u64, to: u64) -> io::Result<()>;
 
     /// Checks that this file is still at its path and can be written, as the next start would.
-    fn check_place(&self, _path: &Path) -> io::Result<()> {
+    fn check_still_at_path(&self, _path: &Path) -> io::Result<()> {
         Ok(())
     }
 
@@ -81,7 +81,7 @@ impl Disk for File {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    fn check_place(&self, path: &Path) -> io::Result<()> {
+    fn check_still_at_path(&self, path: &Path) -> io::Result<()> {
         let there = match File::options().append(true).open(path) {
             Ok(there) => there.metadata()?,
             // This says nothing about the file.
@@ -229,9 +229,9 @@ mod tests {
         ] {
             fs::create_dir_all(&log).unwrap();
             let file = File::create(&path).unwrap();
-            file.check_place(&path).unwrap();
+            file.check_still_at_path(&path).unwrap();
             harm(&log, &aside).unwrap();
-            assert!(file.check_place(&path).is_err());
+            assert!(file.check_still_at_path(&path).is_err());
         }
     }
 }

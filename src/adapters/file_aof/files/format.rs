@@ -202,7 +202,7 @@ pub(crate) fn decode_payload(kind: u8, payload: &[u8]) -> Result<Piece, String> 
         Some(value) => {
             let until = payload.until.map(Timestamp::from_nanos);
             let value = Value::from_parts(payload.kind, &value, until);
-            let invalid = || format!("the value is not of its kind, {}", payload.kind);
+            let invalid = || format!("invalid value for kind {}", payload.kind);
             Entry::live(version, value.ok_or_else(invalid)?)
         }
         None => Entry::tombstone(version),

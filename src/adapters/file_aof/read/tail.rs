@@ -22,16 +22,16 @@ const BLOCK_BYTES: u64 = 4_096;
 /// Removes everything after the last record of a segment, durably: the rest of an interrupted write, and old data
 /// behind the end. If a crash interrupts this, zeros or the old data may remain. That does no harm, because the node
 /// has not served anything yet.
-pub(crate) fn end_with_records(end: &End) -> Result<(), LogError> {
+pub(crate) fn truncate_after_last_record(end: &End) -> Result<(), LogError> {
     let End { path, valid_bytes, torn_bytes, .. } = end;
     if *torn_bytes > 0 {
         tracing::warn!(file = %path.display(), offset = valid_bytes, bytes = torn_bytes,
             "torn tail of the log truncated after an interrupted write");
     }
-    clear_behind(path, *valid_bytes)
+    truncate_and_zero_tail(path, *valid_bytes)
 }
 
-fn clear_behind(path: &Path, end: u64) -> Result<(), LogError> {
+fn truncate_and_zero_tail(path: &Path, end: u64) -> Result<(), LogError> {
     let opened = OpenOptions::new().write(true).open(path);
     let file = opened.map_err(|error| failed(path, &error))?;
     let cut = || file.set_len(end).map_err(|error| failed(path, &error));
@@ -68,7 +68,7 @@ mod tests {
         for bytes in [b"".as_slice(), b"kept", &[7; 4_096], &[7; 5_000]] {
             for behind in [b"".as_slice(), b"torn", &[9; 9_000]] {
                 fs::write(&path, [bytes, behind].concat()).unwrap();
-                clear_behind(&path, bytes.len() as u64).unwrap();
+                truncate_and_zero_tail(&path, bytes.len() as u64).unwrap();
                 assert_eq!(fs::read(&path).unwrap(), bytes);
             }
         }
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn a_file_that_is_gone_is_an_error_that_names_it() {
         let dir = tempfile::tempdir().unwrap();
-        let said = clear_behind(&dir.path().join("1.log"), 0).unwrap_err().to_string();
+        let said = truncate_and_zero_tail(&dir.path().join("1.log"), 0).unwrap_err().to_string();
         assert!(said.contains("1.log"), "{said}");
     }
 }

@@ -17,7 +17,7 @@ use crate::adapters::file_aof::files::watermarks::Watermarks;
 use crate::adapters::file_aof::options::AofOptions;
 use crate::adapters::file_aof::read::owner::read_own;
 use crate::adapters::file_aof::read::reader::End;
-use crate::adapters::file_aof::read::tail::end_with_records;
+use crate::adapters::file_aof::read::tail::truncate_after_last_record;
 use crate::domain::Timestamp;
 use crate::ports::{LogError, LogRecord};
 
@@ -69,7 +69,7 @@ impl Import {
         let holds_nothing = read.as_ref().is_none_or(|(replayed, _)| replayed.records == 0);
         let before = read.map(|(_, end)| end);
         let (number, sequence) =
-            before.as_ref().map_or((1, 1), |end| (number_behind(end), end.next_sequence));
+            before.as_ref().map_or((1, 1), |end| (next_segment_number(end), end.next_sequence));
         let header = options.segments().header(FileKind::Segment, number, sequence);
         let path = options.dir.join(file_name(FileKind::Segment, number));
         if path.try_exists().map_err(|error| failed(&path, &error))? {
@@ -136,7 +136,7 @@ impl Import {
         file.sync_all().map_err(io_failed)?;
         if let Some(before) = &self.before {
             // This was the last segment, the only one that may have a torn tail. It is not the last one any more.
-            end_with_records(before)?;
+            truncate_after_last_record(before)?;
             imported.cut_bytes = before.torn_bytes;
         }
         publish(&self.draft, &self.path)?;
@@ -151,7 +151,7 @@ impl Import {
 }
 
 /// Includes the number in the file name, because names decide the order, whatever the header says.
-fn number_behind(last: &End) -> u64 {
+fn next_segment_number(last: &End) -> u64 {
     let name: Option<u64> = last.path.file_stem().and_then(|name| name.to_str()?.parse().ok());
     name.unwrap_or_default().max(last.header.number) + 1
 }

@@ -96,7 +96,7 @@ pub(super) fn scan(bytes: &[u8]) -> Scanned {
             at += length;
         } else {
             broken = broken.or(Some(at as u64));
-            at += next_letters(rest);
+            at += distance_to_next_magic(rest);
         }
     }
     found.torn = broken;
@@ -104,7 +104,7 @@ pub(super) fn scan(bytes: &[u8]) -> Scanned {
 }
 
 /// The distance to the next possible record.
-fn next_letters(bytes: &[u8]) -> usize {
+fn distance_to_next_magic(bytes: &[u8]) -> usize {
     let behind = bytes.get(1..).unwrap_or_default();
     let next = behind.windows(RECORD.len()).position(|letters| letters == RECORD);
     next.map_or(bytes.len(), |at| at + 1)

@@ -81,7 +81,7 @@ impl HttpApi {
             trace_id = identity.trace_id().as_deref(),
             "request answered"
         );
-        identity.sign(response.headers_mut());
+        identity.add_id_header(response.headers_mut());
         Ok(response)
     }
 
@@ -135,7 +135,7 @@ impl HttpApi {
             trace_id = identity.trace_id().as_deref(),
             "request answered"
         );
-        identity.sign(response.headers_mut());
+        identity.add_id_header(response.headers_mut());
         response
     }
 

@@ -78,7 +78,7 @@ pub(crate) async fn slow_requests(
 
 pub(crate) async fn config(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
     let Some(settings) = http_api.api.settings() else {
-        let message = "the settings of this node are those of the program that it is part of";
+        let message = "settings are not available: this node is embedded in another program";
         return render::refusal(&ApiError::new(Code::NotFound, message));
     };
     let settings: Json = serde_json::from_str(&settings).unwrap_or_default();

@@ -26,13 +26,15 @@ pub(crate) async fn nodes(State(http_api): State<Arc<HttpApi>>) -> Response<Resp
 // overloaded.
 
 pub(crate) async fn health() -> Response<ResponseBody> {
-    render::fine("The process is running.")
+    render::success_with_message("The process is running.")
 }
 
 pub(crate) async fn readiness(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
     match http_api.api.readiness() {
-        Ok(None) => render::fine("The node is ready."),
-        Ok(Some(trouble)) => render::fine(&format!("The node is ready, but {trouble}.")),
+        Ok(None) => render::success_with_message("The node is ready."),
+        Ok(Some(trouble)) => {
+            render::success_with_message(&format!("The node is ready, but {trouble}."))
+        }
         Err(reason) => render::refusal(&ApiError::new(Code::NotReady, reason)),
     }
 }
@@ -46,8 +48,8 @@ pub(crate) async fn forget(
     request: Request,
 ) -> Response<ResponseBody> {
     match http_api.forget(request).await {
-        Ok(Forgotten::Now(_)) => render::fine("The member is forgotten."),
-        Ok(Forgotten::Before) => render::fine("The member was already forgotten."),
+        Ok(Forgotten::Now(_)) => render::success_with_message("The member is forgotten."),
+        Ok(Forgotten::Before) => render::success_with_message("The member was already forgotten."),
         Err(refusal) => render::refusal(&refusal),
     }
 }
@@ -64,7 +66,7 @@ pub(crate) async fn set_log_level(
     request: Request,
 ) -> Response<ResponseBody> {
     match http_api.set_log_level(request).await {
-        Ok(()) => render::fine("The log level is changed."),
+        Ok(()) => render::success_with_message("The log level is changed."),
         Err(refusal) => render::refusal(&refusal),
     }
 }

@@ -84,7 +84,7 @@ pub async fn ask(
     let addr = remote.addr();
     let to = || addr.to_owned();
     let unreachable = |error| {
-        if is_no_tls(&error) {
+        if is_not_tls(&error) {
             AskError::NotTls { addr: to() }
         } else {
             AskError::Unreachable { addr: to(), error }
@@ -101,7 +101,7 @@ pub async fn ask(
         .body(Full::new(body));
     let request = request.map_err(io::Error::other).map_err(unreachable)?;
     let broken = |error| {
-        if is_no_http(&error) {
+        if is_not_http(&error) {
             AskError::NotPlain { addr: to() }
         } else {
             AskError::BrokenOff { addr: to(), error }
@@ -122,13 +122,13 @@ pub async fn ask(
 }
 
 /// Whether the response was not HTTP, or the connection was closed before the request was sent.
-fn is_no_http(error: &io::Error) -> bool {
+fn is_not_http(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|error| error.downcast_ref::<hyper::Error>());
     error.is_some_and(|error| error.is_parse() || error.is_closed() || error.is_canceled())
 }
 
 /// Whether the other side did not respond with TLS.
-fn is_no_tls(error: &io::Error) -> bool {
+fn is_not_tls(error: &io::Error) -> bool {
     use tokio_rustls::rustls::Error;
     let error = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
     matches!(error, Some(Error::InvalidMessage(_)))

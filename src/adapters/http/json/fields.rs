@@ -358,7 +358,9 @@ fn timestamp(text: &str) -> Result<WriteCondition, ApiError> {
     // No value is from before 1970 or after 2554, so these times are never met.
     let at = at.map(|at| u64::try_from(at.max(0)).unwrap_or(u64::MAX)).map(Timestamp::from_nanos);
     let wrong = || {
-        ApiError::bad_request("if_timestamp is no timestamp; expected the one of an earlier answer")
+        ApiError::bad_request(
+            "if_timestamp is not a valid timestamp; use the timestamp from an earlier response",
+        )
     };
     at.map(WriteCondition::Timestamp).ok_or_else(wrong)
 }

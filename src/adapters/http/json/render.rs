@@ -227,12 +227,12 @@ pub(super) fn push_optional_timestamp(out: &mut Vec<u8>, timestamp: Option<Times
 }
 
 /// The body of a response to a batch, and the turn that it ends when it is sent.
-struct InTurn {
+struct BodyWithPermit {
     out: Vec<u8>,
     _turn: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for InTurn {
+impl AsRef<[u8]> for BodyWithPermit {
     fn as_ref(&self) -> &[u8] {
         &self.out
     }
@@ -261,7 +261,7 @@ pub(crate) fn batch(
     });
     push_list(&mut out, results, |out, result| out.extend_from_slice(result));
     out.extend_from_slice(b"]}");
-    json(StatusCode::OK, Bytes::from_owner(InTurn { out, _turn: turn }))
+    json(StatusCode::OK, Bytes::from_owner(BodyWithPermit { out, _turn: turn }))
 }
 
 /// The response to `/keys`.
@@ -296,7 +296,7 @@ pub(crate) fn document(text: Bytes) -> Response<ResponseBody> {
 }
 
 /// A success with a message.
-pub(crate) fn fine(message: &str) -> Response<ResponseBody> {
+pub(crate) fn success_with_message(message: &str) -> Response<ResponseBody> {
     let mut out = Vec::with_capacity(ENVELOPE_BYTES);
     out.extend_from_slice(br#"{"status":"success","message":"#);
     push_text(&mut out, message);
@@ -346,7 +346,7 @@ fn push_message(out: &mut Vec<u8>, call: ClientCall, answer: &Answer) {
     }
     let Answer { achieved, required, .. } = *answer;
     let consequence = match (call, existed) {
-        (ClientCall::Members, _) => "these are the members among their answers",
+        (ClientCall::Members, _) => "the list of members is based on their answers only",
         (ClientCall::Get, true) => "this is the newest value among their answers",
         (ClientCall::Get, false) => "the key does not exist on them",
         _ => "the operation may have happened, and may still spread to the other nodes",

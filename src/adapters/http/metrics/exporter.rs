@@ -266,7 +266,7 @@ impl Scrape {
             ("ready", "1 if the node is ready, else 0", ready),
             ("keys", "Keys with a value", store.keys),
             ("tombstones", "Removed keys, and expired ones without their value", store.tombstones),
-            ("expiring_keys", "Keys that say when they expire", store.expiring),
+            ("expiring_keys", "Entries that set the expiry of a key", store.expiring),
             ("payload_bytes", "Bytes of all keys and values", store.payload_bytes),
             ("memory_bytes", "Bytes of memory used by the data", store.memory_bytes),
             ("log_bytes", "Bytes of the log on disk", log.bytes),

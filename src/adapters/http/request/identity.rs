@@ -79,7 +79,7 @@ impl RequestIdentity {
     }
 
     /// Adds the id, if there is one, to the headers of the response.
-    pub(crate) fn sign(self, headers: &mut HeaderMap) {
+    pub(crate) fn add_id_header(self, headers: &mut HeaderMap) {
         if let Some(id) = self.id {
             headers.insert(REQUEST_ID, id);
         }

@@ -116,7 +116,7 @@ pub async fn serve(
             () = shutdown.refuse.cancelled() => {}
         }
         // Connections that were opened before this moment are still served.
-        while !shutdown.close.is_cancelled() && is_waited_for(&backlog) {
+        while !shutdown.close.is_cancelled() && has_pending_connection(&backlog) {
             tokio::select! {
                 biased;
                 ended = &mut serving => return ended,
@@ -139,7 +139,7 @@ pub async fn serve(
 }
 
 /// Whether a connection waits in the listener's queue.
-fn is_waited_for(listener: &TcpListener) -> bool {
+fn has_pending_connection(listener: &TcpListener) -> bool {
     let mut listener = [PollFd::new(listener, PollFlags::IN)];
     poll(&mut listener, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }

@@ -172,19 +172,20 @@ pub(crate) struct ErrorAnswer {
 }
 
 /// The content of an answer. A refusal becomes an error.
-pub(crate) fn taken<T: DeserializeOwned>(answered: &Answered) -> Result<T, RunError> {
+pub(crate) fn parse_response<T: DeserializeOwned>(answered: &Answered) -> Result<T, RunError> {
     if answered.status.is_success() {
-        return serde_json::from_slice(&answered.body).map_err(|_| foreign(answered));
+        return serde_json::from_slice(&answered.body)
+            .map_err(|_| unexpected_response_error(answered));
     }
     let Ok(refusal) = serde_json::from_slice::<ErrorAnswer>(&answered.body) else {
-        return Err(foreign(answered));
+        return Err(unexpected_response_error(answered));
     };
     let code = refusal.code.map(|code| format!("{code}: ")).unwrap_or_default();
     let said = format!("{code}{}", refusal.message);
     Err(RunError::Command(escape_control_chars(&said).into_owned()))
 }
 
-fn foreign(answered: &Answered) -> RunError {
+fn unexpected_response_error(answered: &Answered) -> RunError {
     let status = answered.status;
     RunError::Command(format!(
         "unexpected response: HTTP {status}; check that this is a Lally node"
@@ -206,7 +207,7 @@ mod tests {
     fn what_a_newer_node_adds_is_passed_over() {
         let said = r#"{"status":"partial","key":"k","value":null,"timestamp":null,
             "quorum":{"required":2,"achieved":1,"late":1},"message":"m","more":[1]}"#;
-        let answer: DataAnswer = taken(&answered(200, said)).unwrap();
+        let answer: DataAnswer = parse_response(&answered(200, said)).unwrap();
         assert_eq!((answer.status, answer.value), (AnswerStatus::Partial, None));
         assert_eq!((answer.quorum.required, answer.quorum.achieved), (2, 1));
     }
@@ -219,7 +220,8 @@ mod tests {
             (200, "<html>", "unexpected response: HTTP 200 OK"),
             (404, "nobody", "unexpected response: HTTP 404 Not Found"),
         ] {
-            let error = taken::<NodesAnswer>(&answered(status, body)).unwrap_err().to_string();
+            let error =
+                parse_response::<NodesAnswer>(&answered(status, body)).unwrap_err().to_string();
             assert!(error.starts_with(said), "{error}");
         }
     }

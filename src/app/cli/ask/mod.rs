@@ -9,7 +9,7 @@ mod question;
 mod run;
 
 pub(crate) use answers::{
-    AnswerStatus, DataAnswer, ErrorAnswer, KeysAnswer, MemberAnswer, MembersAnswer, taken,
+    AnswerStatus, DataAnswer, ErrorAnswer, KeysAnswer, MemberAnswer, MembersAnswer, parse_response,
 };
 pub(crate) use output::escape_json_control_chars;
 pub(crate) use question::Question;

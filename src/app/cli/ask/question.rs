@@ -34,7 +34,7 @@ Examples:
     Get {
         /// The key.
         key: String,
-        /// Print the value of this member. Exit code 0 also says that a set has it.
+        /// Print the value of this member. For a set, exit code 0 means that the member exists.
         #[arg(long, value_name = "NAME")]
         member: Option<String>,
         #[command(flatten)]
@@ -65,7 +65,7 @@ Examples:
         /// The value; if it is missing or -, it is read from standard input. Elements of sets have none.
         #[arg(allow_negative_numbers = true)]
         value: Option<String>,
-        /// Store the value of this member. Without a value, the key becomes a set that has it.
+        /// Set this field of a map. Without a value, add this element to a set.
         #[arg(long, value_name = "NAME")]
         member: Option<String>,
         /// Read the value from this file. It may have any content.

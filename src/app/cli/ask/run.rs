@@ -19,7 +19,7 @@ use crate::ports::OpKind;
 
 use super::answers::{
     AnswerStatus, ClusterAnswer, CopiesAnswer, CountAnswer, DataAnswer, ErrorAnswer, KeysAnswer,
-    MembersAnswer, NodesAnswer, StopAnswer, taken,
+    MembersAnswer, NodesAnswer, StopAnswer, parse_response,
 };
 use super::output;
 use super::question::{DataOptions, Question, Ttl};
@@ -125,7 +125,7 @@ impl Asking<'_> {
         let method = if call == OpKind::Remove { Method::DELETE } else { Method::POST };
         let path = format!("/{}", call.as_str());
         let answered = self.ask(method, &path, body(key, options, more)).await?;
-        let answer: DataAnswer = taken(&answered)?;
+        let answer: DataAnswer = parse_response(&answered)?;
         let ended = verdict(call, key, &answer);
         let shown = if self.json {
             self.show_json(&answered.body)
@@ -154,7 +154,7 @@ impl Asking<'_> {
         loop {
             let more = [("limit", Some(PAGE_KEYS.into())), ("after", after)];
             let answered = self.ask(Method::POST, "/members", body(key, options, more)).await?;
-            let MembersAnswer { status, members, next, message, .. } = taken(&answered)?;
+            let MembersAnswer { status, members, next, message, .. } = parse_response(&answered)?;
             listed += members.len();
             for member in members {
                 self.out.write_all(&output::member(&member, self.json, self.is_terminal))?;
@@ -177,7 +177,7 @@ impl Asking<'_> {
         let mut cursor = json!({ "prefix": prefix, "limit": PAGE_KEYS });
         loop {
             let answered = self.ask(Method::POST, "/keys", cursor.to_string().into()).await?;
-            let KeysAnswer { keys, next } = taken(&answered)?;
+            let KeysAnswer { keys, next } = parse_response(&answered)?;
             for key in keys {
                 if self.json {
                     writeln!(self.out, "{}", json!(key))?;
@@ -197,7 +197,7 @@ impl Asking<'_> {
     async fn count(self, prefix: &str) -> Result<(), CommandError> {
         let body = json!({ "prefix": prefix }).to_string();
         let answered = self.ask(Method::POST, "/count", body.into()).await?;
-        let CountAnswer { count } = taken(&answered)?;
+        let CountAnswer { count } = parse_response(&answered)?;
         if self.json {
             self.show_json(&answered.body)?;
         } else {
@@ -209,7 +209,7 @@ impl Asking<'_> {
     async fn copies(self, key: &str) -> Result<(), CommandError> {
         let body = json!({ "key": key }).to_string();
         let answered = self.ask(Method::POST, "/copies", body.into()).await?;
-        let CopiesAnswer { copies } = taken(&answered)?;
+        let CopiesAnswer { copies } = parse_response(&answered)?;
         if self.json {
             self.show_json(&answered.body)?;
         } else {
@@ -220,7 +220,7 @@ impl Asking<'_> {
 
     async fn nodes(self) -> Result<(), CommandError> {
         let answered = self.ask(Method::GET, "/nodes", Bytes::new()).await?;
-        let answer: NodesAnswer = taken(&answered)?;
+        let answer: NodesAnswer = parse_response(&answered)?;
         if self.json {
             self.show_json(&answered.body)?;
         } else {
@@ -233,7 +233,7 @@ impl Asking<'_> {
 
     async fn cluster(self) -> Result<(), CommandError> {
         let answered = self.ask(Method::GET, "/cluster", Bytes::new()).await?;
-        let answer: ClusterAnswer = taken(&answered)?;
+        let answer: ClusterAnswer = parse_response(&answered)?;
         if self.json {
             self.show_json(&answered.body)?;
         } else {
@@ -248,9 +248,10 @@ impl Asking<'_> {
         let stop = self.ask(Method::GET, "/cluster/safe-to-stop", Bytes::new()).await?;
         let not_ready = match serde_json::from_slice::<ErrorAnswer>(&ready.body) {
             Ok(said) if !ready.status.is_success() => Some(said.message),
-            _ => taken::<ErrorAnswer>(&ready).map(|_| None)?,
+            _ => parse_response::<ErrorAnswer>(&ready).map(|_| None)?,
         };
-        let (seen, stopping): (ClusterAnswer, StopAnswer) = (taken(&cluster)?, taken(&stop)?);
+        let (seen, stopping): (ClusterAnswer, StopAnswer) =
+            (parse_response(&cluster)?, parse_response(&stop)?);
         if self.json {
             let [cluster, stop] = [cluster, stop].map(|answered| parsed(&answered));
             let is_ready = not_ready.is_none();

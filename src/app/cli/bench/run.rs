@@ -25,18 +25,18 @@ pub(crate) async fn bench(
     if plan.fill {
         let filled = apply(&plan, &nodes, Goal::Fill).await;
         if filled.tally.answered() < plan.keys {
-            return Err(unmeasured("cannot write all keys", &filled));
+            return Err(no_results_error("cannot write all keys", &filled));
         }
     }
     if !plan.warmup.is_zero() {
         let warm = apply(&plan, &nodes, Goal::Warmup(plan.warmup)).await;
         if warm.is_interrupted || warm.tally.answered() == 0 {
-            return Err(unmeasured("nothing was measured", &warm));
+            return Err(no_results_error("nothing was measured", &warm));
         }
     }
     let measured = apply(&plan, &nodes, Goal::Measure(plan.extent())).await;
     if measured.tally.answered() == 0 {
-        return Err(unmeasured("nothing was measured", &measured));
+        return Err(no_results_error("nothing was measured", &measured));
     }
     let json = || format!("{}\n", report::json(&plan, &measured));
     match plan.json.as_deref() {
@@ -55,7 +55,7 @@ pub(crate) async fn bench(
     Ok(())
 }
 
-fn unmeasured(what: &str, measured: &Measured) -> CommandError {
+fn no_results_error(what: &str, measured: &Measured) -> CommandError {
     let why = match measured.tally.errors.iter().max_by_key(|(_, times)| **times) {
         Some((error, _)) => error,
         None if measured.is_interrupted => "interrupted",
