@@ -9,8 +9,11 @@
 //!
 //! The time at which a key expired keeps its place in this order, too. Otherwise, writes would move between the lives of
 //! their key. A key that had not expired by the last write keeps its TTL instead.
+//!
+//! If the clock was ahead for long, the right time has passed its earlier timestamps. These stay, because other nodes may
+//! have accepted them. [`KeyState::earliest_time`] keeps later writes to the same key behind them.
 
-use super::{Entry, Timestamp};
+use super::{Entry, KeyState, KeyedEntry, Timestamp};
 
 /// The errors of a clock that was ahead.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +66,26 @@ impl ClockError {
         wrong.with_times(right, |end| {
             if end <= self.last_wrong { self.corrected(end) } else { earlier(end, error_ns) }
         })
+    }
+}
+
+impl KeyState {
+    /// How far back the [effective time](KeyedEntry::effective_time) of an entry of this key may move. Any further, and it
+    /// would be covered by an entry that its node wrote before, or belong to an earlier life. Timestamps up to `latest` stay.
+    pub fn earliest_time(&self, wrong: &KeyedEntry, latest: Timestamp) -> Timestamp {
+        let stays = |entry: &&Entry| {
+            entry.version.node == wrong.entry.version.node && entry.version.timestamp <= latest
+        };
+        let is_share = wrong.key.share().is_some();
+        let member = self.parts.get(&wrong.key.cell()).filter(|_| is_share);
+        let covering = self.own.iter().chain(member).filter(stays);
+        let statement = self.lifetime.as_ref().or(self.own.as_ref()).filter(stays);
+        let life = statement.map(|_| self.life());
+        let ends = life.into_iter().flat_map(|life| [life.after, life.until]).flatten();
+        let ends = ends.filter(|end| *end <= wrong.effective_time().min(latest));
+        let last = covering.map(|entry| entry.version.timestamp).chain(ends).max();
+        // The member of a share may move to just after that time, and must not cover the share.
+        last.map_or(Timestamp::ZERO, |last| last.plus_nanos(1 + u64::from(is_share)))
     }
 }
 

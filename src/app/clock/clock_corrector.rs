@@ -176,7 +176,7 @@ impl ClockCorrector {
                 }
             }
             restamped += ahead.len() as u64;
-            self.replica.restamp(ahead, clock_error).await?;
+            self.replica.restamp(ahead, clock_error, latest).await?;
             tokio::task::yield_now().await;
         }
         // The earlier bounds came from a clock that was ahead.

@@ -23,12 +23,13 @@ impl Replica {
         Ok(())
     }
 
-    /// Corrects the timestamps of these versions, durably. They come from a clock that was ahead. An entry that is still
-    /// in the future would cover corrected ones, so it must come before them.
+    /// Corrects the timestamps of these versions, durably. They are later than `latest`, because the clock was ahead. An
+    /// entry that is still in the future would cover corrected ones, so it must come before them.
     pub(crate) async fn restamp(
         &self,
         versions: Vec<(Key, Version)>,
         error: &ClockError,
+        latest: Timestamp,
     ) -> Result<(), LogError> {
         if versions.is_empty() {
             return Ok(());
@@ -36,18 +37,29 @@ impl Replica {
         let _change = self.in_flight.begin();
         let mut records = Vec::new();
         for (key, version) in versions {
-            let held = self.store.read(&key);
-            let Some(wrong) = held.entry_with(version) else { continue };
-            let right = error.corrected_entry(wrong);
-            let timestamp = right.version.timestamp;
-            if !key.is_part() && right == wrong.restamped(timestamp) {
+            let Some(entry) = self.store.read(&key).entry_with(version).cloned() else { continue };
+            let wrong = KeyedEntry::new(key.clone(), entry);
+            let earliest = self.view(&key.cell().into()).earliest_time(&wrong, latest);
+            let mut right = error.corrected_entry(&wrong.entry);
+            let timestamp = right.version.timestamp.max(earliest);
+            right.version.timestamp = timestamp;
+            if !key.is_part() && right == wrong.entry.restamped(timestamp) {
                 records.push(LogRecord::Restamped { key, version, timestamp });
                 continue;
             }
             // It enters again like an entry that has just arrived. If it is a part, its key may cover it now.
-            let moved = self.corrected_key(&key, timestamp, error);
-            records.push(LogRecord::Expunged { key, version });
-            records.extend(moved.map(|key| LogRecord::Write(KeyedEntry::new(key, right))));
+            records.push(LogRecord::Expunged { key: key.clone(), version });
+            let key = match key.share().filter(|share| share.begun > timestamp) {
+                None => key,
+                // When a share was begun is a part of its key. If several nodes moved it, each by its own estimate, it
+                // would count more than once. So the others get it from the node that counts in it.
+                Some(share) if share.node != self.hlc.node() => continue,
+                Some(share) => {
+                    let begun = error.corrected(share.begun).max(earliest);
+                    key.cell().with_share(ShareId { begun, ..share })
+                }
+            };
+            records.push(LogRecord::Write(KeyedEntry::new(key, right)));
         }
         self.log.append(&records).await?;
         for record in records {
@@ -56,16 +68,6 @@ impl Replica {
         // Only this node has them with these timestamps.
         self.fence.invalidate_comparisons(self.hlc.time().uptime());
         Ok(())
-    }
-
-    /// The key of a share says when the share was begun, so it may change, too. `None` for such a share of another node. If
-    /// several nodes moved it, each by its own estimate, it would count more than once.
-    fn corrected_key(&self, key: &Key, right: Timestamp, error: &ClockError) -> Option<Key> {
-        let Some(share) = key.share().filter(|share| share.begun > right) else {
-            return Some(key.clone());
-        };
-        let moved = ShareId { begun: error.corrected(share.begun), ..share };
-        (share.node == self.hlc.node()).then(|| key.cell().with_share(moved))
     }
 
     /// Changes the store as a replay of this record would.

@@ -171,3 +171,30 @@ async fn a_key_that_expired_between_two_jumps_of_the_clock_keeps_its_lives_apart
     tokio::time::sleep(HOUR / 2).await;
     check(&node);
 }
+
+/// The right time has passed the earlier timestamps of the wrong clock, so only the later ones are corrected.
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_was_ahead_for_longer_than_its_error_loses_no_write() {
+    let (_disk, node) = alone(&MemoryNetwork::new()).await;
+    let (client, options) = (node.client(), with_quorum("1"));
+    let field = named("map").with_member("field").unwrap();
+    set_ahead(&node, HOUR).await;
+    node.add("n", "10", "1").await.unwrap();
+    node.add("map", "", "1").await.unwrap();
+    client.add(member("old"), Value::nothing(), options).await.unwrap();
+    expire(&node, "set", Duration::from_secs(1)).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    node.remove("map", "1").await.unwrap();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    increment(&node, "1").await;
+    expire(&node, "n", 3 * HOUR).await;
+    add_member(&node, "new").await;
+    client.add(field.clone(), Value::new("20"), options).await.unwrap();
+    client.increment(field.clone(), 1, options).await.unwrap();
+    tokio::time::sleep(HOUR.saturating_sub(Duration::from_secs(30))).await;
+    set_ahead(&node, Duration::ZERO).await;
+    assert_eq!(reads(&node, &named("n")), Some(Value::new("11")));
+    assert!(node.store.read(&named("n")).until().is_some());
+    assert_eq!(reads(&node, &field), Some(Value::new("21")));
+    assert!(reads(&node, &member("new")).is_some());
+}

@@ -482,10 +482,12 @@ fn a_client_that_waits_gets_nothing_after_its_token_was_revoked() {
     let (mut subscriber, mut worker, mut other) = (with(&old), with(&old), with(&old));
     subscriber.call("SUBSCRIBE news");
     worker.send(&["BLPOP", "jobs", "0"]).unwrap();
+    let mut late = with(&old);
+    late.send_bytes(b"BLPOP nothing 0\r\nGET k\r\n").unwrap();
     // Its token is the last one to be checked again.
     other.call(&format!("AUTH {old}"));
     std::fs::remove_file(node.setup().dir().join("tokens.yml")).unwrap();
-    let new = token(node.setup(), "new", "write", &[]);
+    let new = token(node.setup(), "new", "admin", &[]);
     node.signal("HUP");
     eventually("the token is revoked", PATIENCE, || {
         is(matches!(other.call("GET k"), Reply::Error(_)), node.log())
@@ -496,6 +498,12 @@ fn a_client_that_waits_gets_nothing_after_its_token_was_revoked() {
     client.call("RPUSH jobs secret");
     worker.read().unwrap().refused("NOAUTH");
     assert_eq!(client.call("LLEN jobs").number(), 1);
+    let Reply::Text(clients) = client.call("CLIENT LIST") else { panic!("no list") };
+    for id in clients.lines().filter_map(|line| line.split(' ').next()?.strip_prefix("id=")) {
+        client.call(&format!("CLIENT UNBLOCK {id}"));
+    }
+    assert_eq!(late.read().unwrap(), Reply::Nothing);
+    late.read().unwrap().refused("NOAUTH");
 }
 
 #[test]

@@ -71,7 +71,11 @@ impl<S: Read + Write> Redis<S> {
     pub fn send(&mut self, arguments: &[&str]) -> io::Result<()> {
         let strings = arguments.iter().map(|text| format!("${}\r\n{text}\r\n", text.len()));
         let command = format!("*{}\r\n{}", arguments.len(), strings.collect::<String>());
-        self.0.get_mut().write_all(command.as_bytes())
+        self.send_bytes(command.as_bytes())
+    }
+
+    pub fn send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.get_mut().write_all(bytes)
     }
 
     pub fn read(&mut self) -> io::Result<Reply> {

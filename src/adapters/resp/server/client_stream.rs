@@ -20,15 +20,15 @@ const READ_BYTES: usize = 16 * 1_024;
 /// Input up to this length does not count towards `max_pending_bytes`.
 const UNCOUNTED_BYTES: usize = 64 * 1_024;
 
-/// A buffer that has held more input is freed as soon as it is empty.
+/// A buffer that has held more input counts with that length, until most of the input is gone. Then it is replaced.
 const MAX_REUSED_BYTES: usize = 2 << 20;
 
 pub(super) struct ClientStream<'a, S> {
     stream: S,
     /// What has arrived and was not carried out yet.
     pub(super) input: BytesMut,
-    /// Whether the buffer is too large to be used again.
-    is_oversized: bool,
+    /// The longest input that this buffer has held.
+    peak_bytes: usize,
     memory: BodyMemory<'a>,
     reserved: ReservedMemory<'a>,
 }
@@ -36,21 +36,26 @@ pub(super) struct ClientStream<'a, S> {
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> ClientStream<'a, S> {
     pub(super) fn new(stream: S, memory: BodyMemory<'a>) -> Self {
         let (input, reserved) = (BytesMut::new(), memory.take_nothing());
-        Self { stream, input, is_oversized: false, memory, reserved }
+        Self { stream, input, peak_bytes: 0, memory, reserved }
     }
 
     /// Counts the input towards the limit for all clients. Fails if that is exceeded.
     pub(super) fn count_input(&mut self) -> Result<(), ApiError> {
-        let bytes = self.input.len();
-        self.is_oversized |= bytes > MAX_REUSED_BYTES;
+        self.peak_bytes = self.peak_bytes.max(self.input.len());
+        let is_large = self.peak_bytes > MAX_REUSED_BYTES;
+        let bytes = if is_large { self.peak_bytes } else { self.input.len() };
         self.memory.resize(&mut self.reserved, if bytes > UNCOUNTED_BYTES { bytes } else { 0 })
+    }
+
+    /// Frees a large buffer if little of it is used.
+    pub(super) fn shrink(&mut self) {
+        if self.peak_bytes > MAX_REUSED_BYTES && self.input.len() < MAX_REUSED_BYTES / 2 {
+            (self.input, self.peak_bytes) = (BytesMut::from(&*self.input), 0);
+        }
     }
 
     /// Waits for more input. Returns `false` if the client sends no more. Cancel safe.
     pub(super) async fn read(&mut self) -> io::Result<bool> {
-        if self.input.is_empty() && std::mem::take(&mut self.is_oversized) {
-            self.input = BytesMut::new();
-        }
         // An empty buffer is used again from its beginning, which is still in the processor's cache.
         let is_reused = self.input.is_empty() && self.input.try_reclaim(READ_BYTES);
         if !is_reused && self.input.capacity() - self.input.len() < READ_BYTES / 4 {
@@ -125,5 +130,19 @@ mod tests {
         assert_eq!(read_ahead(2 * MIB, 8 * MIB).await, (2, 2));
         assert_eq!(read_ahead(8 * MIB, MIB + MIB / 2).await, (1, 1));
         assert_eq!(read_ahead(0, 8 * MIB).await, (0, 0));
+    }
+
+    #[test]
+    fn a_large_buffer_counts_until_it_is_freed() {
+        let counted = AtomicUsize::new(0);
+        let mut stream = ClientStream::new(tokio::io::empty(), BodyMemory::new(&counted, 8 * MIB));
+        stream.input.resize(4 * MIB, 0);
+        for (left, expected) in [(4 * MIB, 4 * MIB), (2 * MIB, 4 * MIB), (10, 0)] {
+            stream.input.truncate(left);
+            stream.shrink();
+            stream.count_input().unwrap();
+            assert_eq!(counted.load(Ordering::Relaxed), expected);
+        }
+        assert!(stream.input.len() == 10 && stream.input.capacity() < MIB);
     }
 }

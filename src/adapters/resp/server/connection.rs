@@ -31,6 +31,9 @@ use super::waiting::{End, blocking_timeout};
 const MAX_COMMANDS: usize = 1_000;
 const MAX_COMMAND_BYTES: usize = 1 << 20;
 
+/// After commands of this length, other clients go first. So a long pipeline does not hold them up.
+const YIELD_AFTER_BYTES: usize = 64 * 1_024;
+
 /// The maximum number of arguments of a command.
 const MAX_ARGUMENTS: usize = 1_024 * 1_024;
 
@@ -77,9 +80,11 @@ struct Connection<'a, S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     async fn serve(mut self) -> io::Result<()> {
+        let mut since_yield = 0;
         loop {
+            self.stream.shrink();
             let (received, end, wrong) = self.take_complete();
-            let is_full = received.len() >= MAX_COMMANDS || end >= MAX_COMMAND_BYTES;
+            since_yield += end;
             let has_received = !received.is_empty();
             if has_received {
                 if self.session.check_token() == Flow::Close {
@@ -97,8 +102,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 self.session.reply.error(&error);
                 return self.end().await;
             }
-            if is_full {
-                // A long pipeline must not hold up other clients.
+            if since_yield > YIELD_AFTER_BYTES {
+                since_yield = 0;
                 yield_to_ready_tasks().await;
             }
             if has_received && self.session.reply.bytes.len() <= SENT_BYTES {
@@ -203,6 +208,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             let flow = match blocks.filter(|_| self.session.client.is_some()) {
                 Some(command) => self.block(command, &slices).await?,
                 None if command.is_some_and(|command| command.name == "wait") => tokio::select! {
+                    biased;
                     flow = self.session.handle(&slices) => flow,
                     () = self.stream.read_ahead(max_ahead) => Flow::Close,
                 },
@@ -220,8 +226,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     self.session.reply_mode = ReplyMode::On;
                 }
             }
-            if flow == Flow::Close {
-                return Ok(flow);
+            // The command may have waited for a long time.
+            if flow == Flow::Close || self.session.check_token() == Flow::Close {
+                return Ok(Flow::Close);
             }
         }
         if let Some(batch) = batch {
@@ -346,7 +353,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let is_subscribed = self.session.is_subscribed();
         tokio::select! {
             biased;
-            read = self.stream.read() => read,
+            read = self.stream.read() => {
+                let is_open = read?;
+                if !is_open {
+                    // The client may still read. This sends what is waiting.
+                    self.stream.shutdown().await?;
+                }
+                Ok(is_open)
+            }
             () = &mut self.killed => Ok(false),
             Some(message) = self.session.inbox.1.recv(), if is_subscribed => {
                 if self.session.check_token() == Flow::Close {
