@@ -148,7 +148,13 @@ impl Value {
     /// The same value, with this time of expiry. Copies the bytes.
     #[must_use]
     pub fn expiring(&self, until: Timestamp) -> Self {
-        Self::build(self.form(), self.as_bytes(), Some(until))
+        self.with_expiry(Some(until))
+    }
+
+    /// The same value, with this time of expiry or with none. Copies the bytes.
+    #[must_use]
+    pub fn with_expiry(&self, until: Option<Timestamp>) -> Self {
+        Self::build(self.form(), self.as_bytes(), until)
     }
 
     /// What stays of a value after its key has expired.
@@ -238,9 +244,9 @@ impl Value {
     /// The number, if it is one in decimal digits, as counters need it.
     pub fn as_number(&self) -> Option<i64> {
         let text = std::str::from_utf8(self.as_bytes()).ok()?;
-        // Rust would also accept a plus sign.
+        // Rust would also accept a plus sign and leading zeros. Redis does not.
         let is_plain =
-            text.starts_with('-') || text.starts_with(|first: char| first.is_ascii_digit());
+            matches!(text.as_bytes(), [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
         text.parse().ok().filter(|_| is_plain && !self.is_freed())
     }
 

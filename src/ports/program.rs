@@ -56,7 +56,7 @@ pub trait Transaction {
     /// What a key is, if it lives.
     fn key_type(&mut self, key: &Key) -> Option<KeyType>;
 
-    /// When a key that lives expires, if it does.
+    /// When a key expires. `None` if it never does, or does not exist.
     fn expires(&mut self, key: &Key) -> Option<Timestamp>;
 
     /// The newest timestamp in a key, also of removals.

@@ -303,7 +303,7 @@ fn expire(
     condition: ExpiryCondition,
 ) -> Outcome {
     let lives = data.key_type(key).is_some();
-    let expires = data.expires(key).filter(|_| lives);
+    let expires = data.expires(key);
     if !lives || !condition.allows(expires, until) {
         return Outcome { expires, ..Outcome::default() };
     }

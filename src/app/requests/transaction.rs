@@ -226,7 +226,9 @@ impl Transaction for StoreTransaction<'_> {
 
     fn expires(&mut self, key: &Key) -> Option<Timestamp> {
         let now = self.now;
-        self.view(key).until().filter(|until| *until > now)
+        let until = self.view(key).until().filter(|until| *until > now)?;
+        // The lifetime of a collection stays when its last member is removed.
+        self.key_type(key).map(|_| until)
     }
 
     fn changed(&mut self, key: &Key) -> Timestamp {

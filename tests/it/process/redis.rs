@@ -281,6 +281,35 @@ fn eval(client: &mut Redis, script: &str) -> Reply {
 }
 
 #[test]
+fn pushes_beside_an_inserted_element_overwrite_nothing() {
+    let node = start();
+    let mut client = connect(&node);
+    for command in ["RPUSH l a", "RPUSH l b", "LINSERT l AFTER a x", "LPOP l", "LPUSH l 1 2"] {
+        client.call(command);
+    }
+    let expected = ["2", "1", "x", "b"].map(Reply::text).to_vec();
+    assert_eq!(client.call("LRANGE l 0 -1"), Reply::List(expected));
+}
+
+#[test]
+fn an_expiry_that_has_ended_is_not_passed_on() {
+    let node = start();
+    let mut client = connect(&node);
+    for commands in [
+        ["SET a 1 EX 100", "PERSIST a", "DEL k", "RENAME a k"],
+        ["SET a 1 EX 100", "GETEX a PERSIST", "DEL k", "COPY a k"],
+        ["RPUSH k 1", "EXPIRE k 100", "LPOP k", "APPEND k v"],
+        ["HSET k f 1", "EXPIRE k 100", "HDEL k f", "SET k v KEEPTTL"],
+    ] {
+        client.call("FLUSHALL");
+        for command in commands {
+            client.call(command);
+        }
+        assert_eq!(client.call("TTL k"), Reply::Number(-1), "{commands:?}");
+    }
+}
+
+#[test]
 fn a_command_that_fails_halfway_has_written_nothing() {
     let node = Setup::new().args(REDIS).args(["--max-value-bytes", "1000"]).start_ready();
     let mut client = connect(&node);

@@ -86,7 +86,7 @@ pub(crate) fn expire(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 
 pub(crate) fn persist(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
-    let expires = c.data.key_type(&key).is_some() && c.data.expires(&key).is_some();
+    let expires = c.data.expires(&key).is_some();
     if expires {
         c.data.expire(&key, None);
     }
@@ -122,11 +122,8 @@ fn copy_key(c: &mut Context<'_>, from: &Key, to: &Key) -> Done {
     let until = c.data.expires(from);
     c.remove(to);
     if let Some(found) = c.data.get(from) {
-        let value = match until {
-            Some(until) => found.value.expiring(until),
-            None => found.value,
-        };
-        return Ok(c.data.set(to, value)?);
+        // The expiry in the value may have been changed or removed since.
+        return Ok(c.data.set(to, found.value.with_expiry(until))?);
     }
     for (member, found) in c.data.members(&MemberSlice::all(from.clone(), MemberOrder::Name)) {
         let member = to.with_member(member.member().unwrap_or_default())?;

@@ -43,8 +43,9 @@ fn position(number: i64) -> [u8; 8] {
     (number.cast_unsigned() ^ SIGN).to_be_bytes()
 }
 
+/// The number in the first 8 bytes of a position. A position [`between`] others can be longer, or shorter.
 fn number(position: &[u8]) -> i64 {
-    let bytes = position.first_chunk().copied().unwrap_or_default();
+    let bytes = std::array::from_fn(|place| position.get(place).copied().unwrap_or_default());
     (u64::from_be_bytes(bytes) ^ SIGN).cast_signed()
 }
 
@@ -273,18 +274,18 @@ pub(crate) fn ltrim(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 pub(crate) fn lrem(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let count = integer(a[2])?;
     let key = c.key(a[1])?;
-    let mut elements = c.members(&key, KeyType::List)?;
-    if count < 0 {
-        elements.reverse();
+    let end = if count < 0 { End::Right } else { End::Left };
+    let wanted = usize::try_from(count.unsigned_abs()).ok().filter(|wanted| *wanted > 0);
+    let wanted = wanted.unwrap_or(usize::MAX);
+    let len = c.len(&key, KeyType::List)?;
+    // Queues remove elements near an end, so the rest is only read if necessary.
+    let (mut same, mut searched) = (Vec::new(), 0);
+    while same.len() < wanted && searched < len {
+        searched = wanted.max(searched.saturating_mul(16)).min(len);
+        let elements = c.data.members(&slice(&key, end, 0, searched)).into_iter();
+        same = elements.filter(|(_, found)| found.value.as_bytes() == a[3]).take(wanted).collect();
     }
-    let limit = if count == 0 {
-        usize::MAX
-    } else {
-        usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX)
-    };
-    let same = elements.iter().filter(|(_, found)| found.value.as_bytes() == a[3]).take(limit);
-    let same: Vec<&Key> = same.map(|(member, _)| member).collect();
-    for member in &same {
+    for (member, _) in &same {
         c.data.remove(member);
     }
     c.reply.count(same.len());
@@ -390,6 +391,15 @@ mod tests {
         let numbers = [i64::MIN, -5, -1, 0, 1, i64::MAX];
         assert!(numbers.map(position).is_sorted());
         assert_eq!(numbers.map(|n| number(&position(n))), numbers);
+    }
+
+    #[test]
+    fn there_is_room_on_both_sides_of_a_position_between_others() {
+        for (low, high) in [(7, 8), (0, 4), (0, 1 << 20), (-(1 << 60), 1 << 60)] {
+            let middle = between(&position(low), &position(high));
+            let (left, right) = (position(number(&middle) - 1), position(number(&middle) + 1));
+            assert!(*left.as_slice() < *middle && *middle < *right.as_slice(), "{low} {high}");
+        }
     }
 
     #[test]

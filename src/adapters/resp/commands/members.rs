@@ -12,6 +12,12 @@ use super::listing::ScanOptions;
 /// Smaller collections are returned at once by a scan. Larger ones come in pages of at least this size.
 const SCANNED_AT_ONCE: usize = 1_000;
 
+/// Each page of a scan reads all members. With a limited number of pages, a whole scan takes linear time.
+const MAX_PAGES: usize = 64;
+
+/// Up to this many random members are looked up one by one. For more, all members are read.
+const MAX_LOOKED_UP: usize = 16;
+
 pub(crate) fn name(member: &Key) -> Vec<u8> {
     member.member().unwrap_or_default().into_owned()
 }
@@ -25,13 +31,7 @@ pub(crate) fn random(
     key: &Key,
     wanted: KeyType,
 ) -> Result<Option<(Key, Found)>, CommandError> {
-    let len = c.len(key, wanted)?;
-    if len == 0 {
-        return Ok(None);
-    }
-    let skip = rand::rng().random_range(0..len);
-    let one = MemberSlice { skip, limit: 1, ..MemberSlice::all(key.clone(), MemberOrder::Name) };
-    Ok(c.data.members(&one).pop())
+    Ok(random_some(c, key, wanted, 1)?.pop())
 }
 
 /// Several random members: different ones, or, if the count is negative, perhaps the same one several times.
@@ -41,21 +41,24 @@ pub(crate) fn random_some(
     wanted: KeyType,
     count: i64,
 ) -> Result<Vec<(Key, Found)>, CommandError> {
-    let members = c.members(key, wanted)?;
-    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    let len = c.len(key, wanted)?;
+    let amount = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    let all = MemberSlice::all(key.clone(), MemberOrder::Name);
     let mut random = rand::rng();
-    if count < 0 {
-        let any = |_| members.get(random.random_range(0..members.len())).cloned();
-        return Ok(if members.is_empty() {
-            members
-        } else {
-            (0..wanted).filter_map(any).collect()
-        });
+    let places: Vec<usize> = if len == 0 {
+        Vec::new()
+    } else if count < 0 {
+        (0..amount).map(|_| random.random_range(0..len)).collect()
+    } else if amount < len {
+        rand::seq::index::sample(&mut random, len, amount).into_vec()
+    } else {
+        return Ok(c.data.members(&all));
+    };
+    if places.len() <= MAX_LOOKED_UP {
+        let look_up = |skip| c.data.members(&MemberSlice { skip, limit: 1, ..all.clone() }).pop();
+        return Ok(places.into_iter().filter_map(look_up).collect());
     }
-    if wanted >= members.len() {
-        return Ok(members);
-    }
-    let places = rand::seq::index::sample(&mut random, members.len(), wanted);
+    let members = c.data.members(&all);
     Ok(places.into_iter().filter_map(|place| members.get(place).cloned()).collect())
 }
 
@@ -111,11 +114,11 @@ pub(crate) fn scan(
     let members = c.members(&key, wanted)?;
     let (mut next, mut page) = (0, members);
     if page.len() > SCANNED_AT_ONCE {
+        let limit = options.count.max(SCANNED_AT_ONCE).max(page.len() / MAX_PAGES);
         let place = |member: &Key| (xxh3_64(&name(member)) >> 16) + 1;
         let placed = page.into_iter().map(|member| (place(&member.0), member));
         let mut placed: Vec<_> = placed.filter(|(place, _)| *place >= options.cursor).collect();
         placed.sort_unstable_by_key(|(place, _)| *place);
-        let limit = options.count.max(SCANNED_AT_ONCE);
         if let Some((last, _)) = placed.get(limit) {
             // Members with the same hash stay together.
             next = *last;

@@ -107,6 +107,10 @@ pub(crate) fn sscan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 
 pub(crate) fn smove(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let (from, to) = (c.key(a[1])?, c.key(a[2])?);
+    if !c.has_type(&from, KeyType::Set)? {
+        c.reply.boolean(false);
+        return Ok(());
+    }
     let (source, target) = (element(c, &from, a[3])?, element(c, &to, a[3])?);
     let is_in = c.data.get(&source).is_some();
     if is_in && from != to {

@@ -238,6 +238,9 @@ pub(crate) fn getrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
     let found = c.string(&key)?;
     let bytes = found.as_ref().map_or(&[][..], |found| found.value.as_bytes());
+    // Unlike in a list, an end before the first byte means the first byte.
+    let first = -i64::try_from(bytes.len()).unwrap_or(i64::MAX);
+    let stop = if start < 0 && stop < start { stop } else { stop.max(first) };
     let (from, count) = index_range(start, stop, bytes.len());
     c.reply.bulk(bytes.get(from..from + count).unwrap_or_default());
     Ok(())

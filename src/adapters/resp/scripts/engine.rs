@@ -14,6 +14,7 @@ use crate::adapters::resp::commands::context::{Context, check_arity};
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 
 use super::patterns::search;
+use super::values::UsesResp3;
 use super::{bits, json, msgpack, pack, values};
 
 /// How long the scripts of a program may run together. All other programs of the cluster wait for them.
@@ -215,6 +216,11 @@ impl Engine {
         ours.raw_set("search", lua.create_function(search)?)?;
         let knows = |_: &Lua, name: String| Ok(Command::find(name.as_bytes()).is_some());
         ours.raw_set("knows", lua.create_function(knows)?)?;
+        let use_resp3 = |lua: &Lua, is_resp3: bool| {
+            lua.set_app_data(UsesResp3(is_resp3));
+            Ok(())
+        };
+        ours.raw_set("use_resp3", lua.create_function(use_resp3)?)?;
         let log = |_: &Lua, (level, text): (i64, mlua::Variadic<mlua::LuaString>)| {
             let text =
                 text.iter().map(mlua::LuaString::to_string_lossy).collect::<Vec<_>>().join(" ");
@@ -236,6 +242,7 @@ impl Engine {
     ) -> Result<(), CommandError> {
         let outer = std::mem::replace(&mut c.reply, Reply::new(false));
         let db = c.db;
+        self.lua.set_app_data(UsesResp3(false));
         c.data.begin();
         let result = self.call(c, call, script, is_read_only);
         // As in Redis, what a script has written before an error stays. But if it was stopped, nothing does.
@@ -255,7 +262,7 @@ impl Engine {
         };
         let (is_done, value) = result.map_err(failed)?;
         if is_done {
-            return values::push(&mut c.reply, &value, 0);
+            return values::push(&mut c.reply, &value, UsesResp3::of(&self.lua), 0);
         }
         Err(failure(&value, &call.sha))
     }
@@ -351,6 +358,7 @@ fn execute(
     }
     let slices: Vec<&[u8]> = texts.iter().map(Vec::as_slice).collect();
     c.reply.bytes.clear();
+    c.reply.is_resp3 = UsesResp3::of(lua).0;
     c.execute(command, &slices).ok();
     let (value, _) = values::to_lua(lua, &c.reply.bytes)?;
     Ok(value)

@@ -198,11 +198,11 @@ function redis.set_repl() end
 function redis.breakpoint() return false end
 function redis.debug() end
 
--- Scripts always get the replies of version 2.
 function redis.setresp(wanted)
     if wanted ~= 2 and wanted ~= 3 then
         error('RESP version must be 2 or 3.', 2)
     end
+    libraries.use_resp3(wanted == 3)
 end
 
 function redis.acl_check_cmd(name)

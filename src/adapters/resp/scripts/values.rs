@@ -10,6 +10,16 @@ use super::engine::MAX_MEMORY;
 /// How deep a result may be nested.
 const MAX_DEPTH: usize = 100;
 
+/// Whether the script has called `redis.setresp(3)`. Then it gets the replies of RESP3, and can return booleans.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct UsesResp3(pub(super) bool);
+
+impl UsesResp3 {
+    pub(super) fn of(lua: &Lua) -> Self {
+        lua.app_data_ref::<Self>().map_or(Self(false), |uses| *uses)
+    }
+}
+
 /// The next reply in these bytes as a Lua value, and what follows. They come from our own commands, so they are valid.
 pub(super) fn to_lua<'a>(lua: &Lua, reply: &'a [u8]) -> mlua::Result<(Value, &'a [u8])> {
     let end = reply.iter().position(|byte| *byte == b'\r').unwrap_or(reply.len());
@@ -79,7 +89,12 @@ fn collection<'a>(
 }
 
 /// Writes the result of a script.
-pub(super) fn push(reply: &mut Reply, value: &Value, depth: usize) -> Result<(), CommandError> {
+pub(super) fn push(
+    reply: &mut Reply,
+    value: &Value,
+    resp3: UsesResp3,
+    depth: usize,
+) -> Result<(), CommandError> {
     if depth > MAX_DEPTH {
         return Err(CommandError::new("ERR reached lua stack limit"));
     }
@@ -91,15 +106,22 @@ pub(super) fn push(reply: &mut Reply, value: &Value, depth: usize) -> Result<(),
         Value::Integer(number) => reply.integer(*number),
         #[expect(clippy::cast_possible_truncation, reason = "as in Redis, the fraction is dropped")]
         Value::Number(number) => reply.integer(*number as i64),
-        Value::Boolean(true) if reply.is_resp3 => reply.bytes.extend_from_slice(b"#t\r\n"),
-        Value::Boolean(true) => reply.integer(1),
-        Value::Table(table) => return push_table(reply, table, depth),
+        Value::Boolean(is_true) if resp3.0 && reply.is_resp3 => {
+            reply.bytes.extend_from_slice(if *is_true { b"#t\r\n" } else { b"#f\r\n" });
+        }
+        Value::Boolean(is_true) if resp3.0 || *is_true => reply.integer(i64::from(*is_true)),
+        Value::Table(table) => return push_table(reply, table, resp3, depth),
         _ => reply.null(),
     }
     Ok(())
 }
 
-fn push_table(reply: &mut Reply, table: &Table, depth: usize) -> Result<(), CommandError> {
+fn push_table(
+    reply: &mut Reply,
+    table: &Table,
+    resp3: UsesResp3,
+    depth: usize,
+) -> Result<(), CommandError> {
     let field = |name: &str| table.raw_get::<Value>(name).unwrap_or(Value::Nil);
     if let Value::String(error) = field("err") {
         return Err(String::from_utf8_lossy(&error.as_bytes()).into_owned().into());
@@ -116,15 +138,15 @@ fn push_table(reply: &mut Reply, table: &Table, depth: usize) -> Result<(), Comm
         let pairs: Vec<(Value, Value)> = map.pairs().flatten().collect();
         reply.map(pairs.len());
         for (key, value) in pairs {
-            push(reply, &key, depth + 1)?;
-            push(reply, &value, depth + 1)?;
+            push(reply, &key, resp3, depth + 1)?;
+            push(reply, &value, resp3, depth + 1)?;
         }
         return Ok(());
     }
     if let Value::Table(set) = field("set") {
         let keys: Vec<(Value, Value)> = set.pairs().flatten().collect();
         reply.set(keys.len());
-        return keys.iter().try_for_each(|(key, _)| push(reply, key, depth + 1));
+        return keys.iter().try_for_each(|(key, _)| push(reply, key, resp3, depth + 1));
     }
     let mut elements = Vec::new();
     for place in 1.. {
@@ -136,7 +158,7 @@ fn push_table(reply: &mut Reply, table: &Table, depth: usize) -> Result<(), Comm
     reply.array(elements.len());
     elements.iter().try_for_each(|element| {
         let begun = reply.bytes.len();
-        push(reply, element, depth + 1).or_else(|error| {
+        push(reply, element, resp3, depth + 1).or_else(|error| {
             // An error within an array is one of its elements.
             if depth > MAX_DEPTH / 2 {
                 return Err(error);

@@ -335,7 +335,9 @@ impl Session {
         if let Some(queued) = &mut self.queued {
             queued.bytes += arguments.iter().map(|argument| argument.len() + 32).sum::<usize>();
             if queued.bytes > limit {
-                return Err(CommandError::new("ERR the transaction is too long (max_body_bytes)"));
+                return Err(CommandError::new(
+                    "ERR the transaction is too long; split it, use a pipeline without MULTI, or raise max_body_bytes",
+                ));
             }
             queued.commands.push((command, arguments.iter().map(|text| text.to_vec()).collect()));
         }

@@ -8,6 +8,7 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use crate::adapters::entry_json::{JsonBytes, JsonValue};
+use crate::adapters::http::MAX_TTL_MS;
 
 use crate::app::cli::remote::{ADDR_HELP, Login, address};
 
@@ -106,7 +107,9 @@ impl Batch {
             match (operation.expires, operation.text.strip_suffix("}}")) {
                 (Some(expires), Some(text)) => {
                     let left = expires.as_millisecond() - jiff::Timestamp::now().as_millisecond();
-                    write!(body, r#"{text},"ttl_ms":{}}}}}"#, left.max(1)).unwrap_or_default();
+                    // Redis clients can set a longer TTL than the API accepts.
+                    let left = left.clamp(1, MAX_TTL_MS.cast_signed());
+                    write!(body, r#"{text},"ttl_ms":{}}}}}"#, left).unwrap_or_default();
                 }
                 _ => body.push_str(&operation.text),
             }

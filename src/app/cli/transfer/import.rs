@@ -298,7 +298,10 @@ mod tests {
         let mut batch = Batch::default();
         batch.push(Operation { line: 1, text, expires });
         let body = String::from_utf8(batch.body(1).to_vec()).unwrap();
-        assert!(body.contains(r#"{"add":{"key":"a","value":"v","ttl_ms":1"#), "{body}");
+        assert!(
+            body.contains(r#"{"add":{"key":"a","value":"v","ttl_ms":3153600000000}"#),
+            "{body}"
+        );
         for (line, said) in [
             ("x", "expected value"),
             (r#"{"key":"a"}"#, "missing field `value`"),
