@@ -192,13 +192,22 @@ impl KeyState {
     /// their data.
     #[must_use]
     pub fn after(self, arrived: impl Into<Self>) -> Self {
-        let before = self.lifetime.clone();
+        let before =
+            Self { own: self.own.clone(), lifetime: self.lifetime.clone(), ..Self::default() };
         let after = self.merge(arrived.into());
-        let is_extended = after.lifetime.is_some() && after.lifetime != before;
+        let is_extended = (after.lifetime.is_some() && after.lifetime != before.lifetime)
+            || after.own.as_ref().is_some_and(|own| before.is_extended_by(own));
         // Without a clock, only an earlier life is known to be over.
         let lose = KeyChange::Lose { after: Timestamp::ZERO };
         let extended = is_extended.then(|| after.free_or_mark_lost(&lose));
         extended.flatten().unwrap_or(after)
+    }
+
+    /// Whether this own entry replaces the expiry of the key. Parts that are newer than it can live longer then.
+    pub fn is_extended_by(&self, own: &Entry) -> bool {
+        let statement = self.lifetime.as_ref().or(self.own.as_ref());
+        let is_replaced = |held: &Entry| held.until().is_some() && held.version < own.version;
+        statement.is_some_and(is_replaced) && !own.is_freed()
     }
 
     /// The state after this change. `None` if it changes nothing.
@@ -358,7 +367,7 @@ impl KeyState {
         let end = until.filter(|until| is_known && ended(*until)).max(after.filter(|_| is_known));
         self.parts.retain(|key, entry| {
             let is_dead = end.is_some_and(|end| effective_time(key, entry) < end);
-            !is_old(entry) || !(entry.is_tombstone() || is_dead)
+            !(is_dead || (is_old(entry) && entry.is_tombstone()))
         });
         let has_ended = is_known && until.is_some_and(ended);
         let is_earlier = |own: &Entry| after.is_some_and(|after| own.version.timestamp < after);
@@ -370,10 +379,11 @@ impl KeyState {
         let concerns_value = self.own.as_ref().is_some_and(states_end);
         let concerns_part = |(key, entry): (&Key, &Entry)| {
             let effective = effective_time(key, entry);
-            until.is_some_and(|until| !has_ended || effective < until)
-                || after.is_some_and(|after| effective < after)
+            until.max(after).is_some_and(|end| effective < end)
         };
-        let matters = concerns_value || self.parts.iter().any(concerns_part);
+        // Also if the key is empty. A replay could not tell whether later members came before or after the horizon.
+        let is_running = until.is_some() && !has_ended;
+        let matters = is_running || concerns_value || self.parts.iter().any(concerns_part);
         self.lifetime.take_if(|lifetime| is_old(lifetime) && !matters);
         self
     }

@@ -31,10 +31,19 @@ impl TableStore {
             table.lifetimes.remove(&key);
             self.count((hash, &key), lifetime.as_ref(), None, has_live_parts);
         }
+        let previous = KeyState { own, lifetime, ..KeyState::default() };
         if !table.groups.is_empty() {
             self.cover_parts(table, &key, now.version.timestamp);
+            // As in `KeyState::after`.
+            if previous.is_extended_by(&now) {
+                self.apply_key_change(
+                    table,
+                    (hash, &key),
+                    &KeyChange::Lose { after: Timestamp::ZERO },
+                );
+            }
         }
-        Merged::Applied { previous: KeyState { own, lifetime, ..KeyState::default() } }
+        Merged::Applied { previous }
     }
 
     /// Drops the parts that an own entry of their key with this timestamp covers. There may be many.

@@ -51,6 +51,7 @@ contract! {
         a_merge_beside_a_drop_is_counted_right,
         a_recount_of_right_digests_changes_nothing_whatever_is_written_meanwhile,
         an_expired_value_is_freed_without_a_trace_in_the_digest_and_lost_if_its_key_lives,
+        a_freed_member_is_lost_if_an_older_removal_replaces_its_expiry,
         a_listing_returns_every_key_that_stays_exactly_once,
         a_slice_has_the_members_that_a_look_at_all_of_them_finds,
     }
@@ -573,6 +574,18 @@ fn an_expired_value_is_freed_without_a_trace_in_the_digest_and_lost_if_its_key_l
         let expected = KeyState { own, lifetime: Some(extension), ..KeyState::default() };
         assert_eq!(store.read(&key("k")), expected);
     }
+}
+
+fn a_freed_member_is_lost_if_an_older_removal_replaces_its_expiry(new: NewStore) {
+    let (store, at) = (new(), Timestamp::from_nanos);
+    let member = key("k").with_member("m").unwrap();
+    let expiring = Entry::live(entry(1, 1, None).version, Value::new("v").expiring(at(5)));
+    store.merge(KeyedEntry::new(key("k"), expiring));
+    store.merge(KeyedEntry::new(member.clone(), entry(3, 1, Some("v"))));
+    assert!(store.change(&key("k"), &KeyChange::Free { through: at(5) }));
+    store.merge(KeyedEntry::new(key("k"), entry(2, 2, None)));
+    assert!(store.get(&member).unwrap().value().unwrap().is_lost());
+    assert_eq!(store.recount(&BucketSet::all()), 0);
 }
 
 fn a_listing_returns_every_key_that_stays_exactly_once(new: NewStore) {

@@ -181,3 +181,45 @@ fn a_set_that_was_emptied_does_not_pass_its_expiry_on() {
     write(&mut node, 5, member("b"), Some(Value::nothing()));
     assert!(node.is_alive(at(60 * SECOND)));
 }
+
+#[test]
+fn a_restart_does_not_give_a_refilled_set_its_old_expiry() {
+    let mut node = Node::new(1);
+    write(&mut node, 1, member("a"), Some(Value::nothing()));
+    expire(&mut node, 2, Some(100));
+    write(&mut node, 3, member("a"), None);
+    node.certify(20 * SECOND);
+    if let Some(lifetime) = node.state.new_life(at(30 * SECOND)) {
+        write(&mut node, 30, key(), Some(lifetime));
+    }
+    write(&mut node, 31, member("b"), Some(Value::nothing()));
+    let before = node.prints();
+    node.restart();
+    assert_eq!(node.prints(), before);
+    assert!(node.is_alive(at(200 * SECOND)));
+}
+
+#[test]
+fn a_horizon_brings_no_expired_increment_back() {
+    let mut nodes = [Node::new(1), Node::new(2)];
+    write(&mut nodes[0], 1, key(), Some(Value::new("0").expiring(at(5 * SECOND))));
+    // The second node does not know that the key expires.
+    increment(&mut nodes[1], 2, 0);
+    increment(&mut nodes[1], 60, 1);
+    assert!(sync(&mut nodes, &[0, 1], 61 * SECOND));
+    counts(&nodes[0], 61, &[]);
+    nodes[0].certify(50 * SECOND);
+    counts(&nodes[0], 61, &[]);
+}
+
+#[test]
+fn a_freed_member_is_fetched_again_if_its_expiry_was_replaced() {
+    let mut nodes = [Node::new(1), Node::new(2)];
+    write(&mut nodes[0], 1, key(), Some(Value::new("0").expiring(at(5 * SECOND))));
+    let added = write(&mut nodes[0], 3, member("a"), Some(Value::nothing()));
+    write(&mut nodes[1], 2, key(), None);
+    nodes[1].receive(added, 3 * SECOND);
+    nodes[0].free(30 * SECOND);
+    assert!(sync(&mut nodes, &[0, 1], 30 * SECOND));
+    assert!(nodes.iter().all(|node| node.is_alive(at(31 * SECOND))));
+}

@@ -329,7 +329,9 @@ impl World {
         let until = (op == Op::Expire)
             .then(|| at(now.as_nanos() + self.random.random_range(1..=25) * SECOND));
         let parts = state.parts.iter().filter(|(part, _)| part.share().is_none());
-        let members = parts.filter(|(_, entry)| entry.value().is_some());
+        // A lost value is not dead. Another node may still have it.
+        let members =
+            parts.filter(|(_, entry)| entry.value().is_some_and(|value| !value.is_lost()));
         let members = members.map(|(member, entry)| (member.clone(), entry.version));
         let after = state.life_before((now, self.nodes[node].horizon), || state.oldest(now));
         let lifetime = Value::later_lifetime(after, until);
@@ -346,7 +348,7 @@ impl World {
 
     /// The same in Redis. What has expired there is gone.
     fn note(&mut self, change: impl FnOnce(&mut Redis)) {
-        let now = at(self.wall * SECOND);
+        let now = self.latest_time();
         if let Some(redis) = &mut self.redis {
             if redis.until.is_some_and(|until| until <= now) {
                 *redis = Redis::default();
@@ -358,9 +360,13 @@ impl World {
         }
     }
 
+    /// The last timestamp can be some nanoseconds ahead of the wall clock.
+    fn latest_time(&self) -> Timestamp {
+        at(self.nodes.iter().map(|node| node.clock).fold(self.wall * SECOND, u64::max))
+    }
+
     fn compare_with_redis(&mut self) -> Result<(), Failed> {
-        let clocks = self.nodes.iter().map(|node| node.clock);
-        let now = at(clocks.max().unwrap().max(self.wall * SECOND));
+        let now = self.latest_time();
         let Some(redis) = &mut self.redis else { return Ok(()) };
         if redis.until.is_some_and(|until| until <= now) {
             *redis = Redis::default();
@@ -474,13 +480,20 @@ impl World {
         let before = seen(&self.nodes[0], at(now));
         self.nodes.iter_mut().for_each(|node| node.certify(now - 1));
         ensure(seen(&self.nodes[0], at(now)) == before, "a horizon changes what is read")?;
+        // Lost values come back from the log.
+        let is_lost = |entry: &Entry| entry.value().is_some_and(Value::is_lost);
+        let has_lost = self.nodes[0].state.entries().any(is_lost);
         self.nodes[0].restart();
-        ensure(seen(&self.nodes[0], at(now)) == before, "a restart changes what is read")?;
+        let after = seen(&self.nodes[0], at(now));
+        let has_all = before.0.iter().all(|(cell, version)| after.0.get(cell) == Some(version))
+            && before.1.clone()?.is_subset(&after.1.clone()?);
+        ensure(after == before || (has_lost && has_all), "a restart changes what is read")?;
         let end = now + 300 * SECOND;
         let lives = self.nodes[1].is_alive(at(end));
         self.nodes[1].certify(end);
         let left = &self.nodes[1].state;
-        let is_clean = !left.entries().any(Entry::is_tombstone) && (lives || left.is_empty());
+        let is_clean =
+            !left.entries().any(Entry::is_tombstone) && (lives || left.entries().all(is_lost));
         ensure(is_clean, "something is left for ever")
     }
 
