@@ -99,9 +99,10 @@ deny: ## Check the dependencies: bans, licences and sources, by deny.toml (CHECK
 
 # Needs Python 3 and Node.js 20 for the clients, and Tcl and the source of Redis 7.2 (REDIS_SUITE) for the suite.
 .PHONY: redis
-redis: ## Redis clients and frameworks, and the tests of Redis itself, against a node
+redis: ## Redis clients and frameworks, random commands beside redis-server, and the tests of Redis itself, against a node
 	$(BUILD)
 	tests/redis/clients/run
+	tests/redis/differential
 	tests/redis/suite
 
 # With redis-server beside it, if that is installed.

@@ -28,6 +28,9 @@ OTHERWISE = 300
 # a tenth of a short path that is taken 300 times.
 STEADY = 20_000_000
 
+# A first count can be far too low, if the preparation varies.
+MOST_TIMES = 100_000
+
 
 def run(*argv, **options):
     return subprocess.run(argv, check=True, text=True, capture_output=True, **options).stdout
@@ -64,7 +67,7 @@ def each(program, path):
 
     times = TIMES.get(path, OTHERWISE)
     count = taken(times)
-    return count if count * times >= STEADY else taken(int(STEADY / max(count, 1)))
+    return count if count * times >= STEADY else taken(min(int(STEADY / max(count, 1)), MOST_TIMES))
 
 
 def main():

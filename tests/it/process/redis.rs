@@ -292,6 +292,17 @@ fn pushes_beside_an_inserted_element_overwrite_nothing() {
 }
 
 #[test]
+fn a_list_of_one_element_keeps_its_expiry_when_it_is_rotated() {
+    let node = start();
+    let mut client = connect(&node);
+    for command in ["RPUSH l a", "EXPIRE l 1000", "RPOPLPUSH l l", "LMOVE l l LEFT LEFT"] {
+        client.call(command);
+    }
+    assert_eq!(client.call("LRANGE l 0 -1"), Reply::List(vec![Reply::text("a")]));
+    assert!(client.call("TTL l").number() > 0);
+}
+
+#[test]
 fn an_expiry_that_has_ended_is_not_passed_on() {
     let node = start();
     let mut client = connect(&node);

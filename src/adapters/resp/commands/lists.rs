@@ -209,11 +209,13 @@ pub(crate) fn lmove(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         return Ok(());
     }
     c.has_type(&to, KeyType::List)?;
-    let element = take(c, &from, from_end, 1)?.pop();
-    if let Some(element) = &element {
-        push_all(c, &to, to_end, &[element.as_bytes()])?;
+    let element = c.data.members(&slice(&from, from_end, 0, 1)).pop();
+    if let Some((member, found)) = element.as_ref().filter(|_| from != to || from_end != to_end) {
+        // In this order. A list that is empty in between would lose its expiry.
+        push_all(c, &to, to_end, &[found.value.as_bytes()])?;
+        c.data.remove(member);
     }
-    c.reply.optional(element.as_ref().map(Value::as_bytes));
+    c.reply.optional(element.as_ref().map(|(_, found)| found.value.as_bytes()));
     Ok(())
 }
 

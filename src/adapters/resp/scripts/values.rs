@@ -130,7 +130,10 @@ fn push_table(
         reply.simple(&String::from_utf8_lossy(&text.as_bytes()).replace(['\r', '\n'], " "));
         return Ok(());
     }
-    if let Value::Number(number) = field("double") {
+    // Whole numbers arrive as integers.
+    if matches!(field("double"), Value::Number(_) | Value::Integer(_))
+        && let Ok(number) = table.raw_get("double")
+    {
         reply.float(number);
         return Ok(());
     }

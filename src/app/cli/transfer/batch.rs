@@ -109,7 +109,7 @@ impl Batch {
                     let left = expires.as_millisecond() - jiff::Timestamp::now().as_millisecond();
                     // Redis clients can set a longer TTL than the API accepts.
                     let left = left.clamp(1, MAX_TTL_MS.cast_signed());
-                    write!(body, r#"{text},"ttl_ms":{}}}}}"#, left).unwrap_or_default();
+                    write!(body, r#"{text},"ttl_ms":{left}}}}}"#).unwrap_or_default();
                 }
                 _ => body.push_str(&operation.text),
             }
