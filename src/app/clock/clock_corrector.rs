@@ -15,7 +15,7 @@ use crate::app::membership::members::Members;
 use crate::app::repair::anti_entropy::AntiEntropy;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::store_scans::StoreScans;
-use crate::domain::{BucketSet, ClockError, Key, KeyState, Timestamp, Version};
+use crate::domain::{BucketSet, ClockError, KeyState, Timestamp};
 use crate::ports::{Clock, LogError, LogRecord, OpLog};
 
 use super::hybrid_clock::{DurableHybridClock, Pause};
@@ -161,27 +161,29 @@ impl ClockCorrector {
         let mut keys = self.scans.keys_in(self.replica.store(), BucketSet::all()).await;
         // A key covers its parts, and a member its shares. So they are corrected in this order.
         keys.sort_by_cached_key(|key| (key.is_part(), key.share().is_some()));
-        let (mut newest, mut restamped) = (now, 0);
+        // All are found before any is changed. Afterwards, nobody could tell corrected timestamps from those that stay.
+        let (mut newest, mut ahead) = (now, Vec::new());
         for chunk in keys.chunks(CHUNK_ENTRIES) {
-            let mut ahead: Vec<(Key, Version)> = Vec::new();
             for key in chunk {
                 // In this order, because an own entry covers lifetimes that are older.
                 let KeyState { own, lifetime, .. } = self.replica.read(key);
-                for version in own.iter().chain(&lifetime).map(|entry| entry.version) {
-                    if version.timestamp > latest {
-                        ahead.push((key.clone(), version));
+                for entry in own.into_iter().chain(lifetime) {
+                    if entry.version.timestamp > latest {
+                        ahead.push(self.replica.future_entry(key, entry, latest));
                     } else {
-                        newest = newest.max(version.timestamp);
+                        newest = newest.max(entry.version.timestamp);
                     }
                 }
             }
-            restamped += ahead.len() as u64;
-            self.replica.restamp(ahead, clock_error, latest).await?;
+            tokio::task::yield_now().await;
+        }
+        for chunk in ahead.chunks(CHUNK_ENTRIES) {
+            self.replica.restamp(chunk, clock_error).await?;
             tokio::task::yield_now().await;
         }
         // The earlier bounds came from a clock that was ahead.
         self.log.append(&[LogRecord::ClockBound(Timestamp::ZERO)]).await?;
         self.hlc.restore(newest);
-        Ok(restamped)
+        Ok(ahead.len() as u64)
     }
 }

@@ -1,11 +1,19 @@
 //! Takes entries out of this node, or corrects their timestamps.
 
 use crate::domain::{
-    ClockError, Key, KeyChange, KeyState, KeyedEntry, ShareId, Timestamp, Version,
+    ClockError, Entry, Key, KeyChange, KeyState, KeyedEntry, ShareId, Timestamp, Version,
 };
 use crate::ports::{Clock, LogError, LogRecord};
 
 use super::replica::Replica;
+
+/// An entry from a clock that was ahead.
+pub(crate) struct FutureEntry {
+    key: Key,
+    version: Version,
+    /// See [`KeyState::earliest_time`].
+    earliest: Timestamp,
+}
 
 impl Replica {
     /// Removes these versions, durably.
@@ -23,27 +31,29 @@ impl Replica {
         Ok(())
     }
 
-    /// Corrects the timestamps of these versions, durably. They are later than `latest`, because the clock was ahead. An
-    /// entry that is still in the future would cover corrected ones, so it must come before them.
+    /// Finds out how far an entry may move back, if timestamps up to `latest` stay.
+    pub(crate) fn future_entry(&self, key: &Key, entry: Entry, latest: Timestamp) -> FutureEntry {
+        let wrong = KeyedEntry::new(key.clone(), entry);
+        let earliest = self.view(&key.cell().into()).earliest_time(&wrong, latest);
+        FutureEntry { key: wrong.key, version: wrong.entry.version, earliest }
+    }
+
+    /// Corrects the timestamps of these entries, durably. An entry that is still in the future would cover corrected ones,
+    /// so it must come before them.
     pub(crate) async fn restamp(
         &self,
-        versions: Vec<(Key, Version)>,
+        entries: &[FutureEntry],
         error: &ClockError,
-        latest: Timestamp,
     ) -> Result<(), LogError> {
-        if versions.is_empty() {
-            return Ok(());
-        }
         let _change = self.in_flight.begin();
         let mut records = Vec::new();
-        for (key, version) in versions {
-            let Some(entry) = self.store.read(&key).entry_with(version).cloned() else { continue };
-            let wrong = KeyedEntry::new(key.clone(), entry);
-            let earliest = self.view(&key.cell().into()).earliest_time(&wrong, latest);
-            let mut right = error.corrected_entry(&wrong.entry);
+        for &FutureEntry { ref key, version, earliest } in entries {
+            let (key, held) = (key.clone(), self.store.read(key));
+            let Some(wrong) = held.entry_with(version) else { continue };
+            let mut right = error.corrected_entry(wrong);
             let timestamp = right.version.timestamp.max(earliest);
             right.version.timestamp = timestamp;
-            if !key.is_part() && right == wrong.entry.restamped(timestamp) {
+            if !key.is_part() && right == wrong.restamped(timestamp) {
                 records.push(LogRecord::Restamped { key, version, timestamp });
                 continue;
             }
@@ -60,6 +70,9 @@ impl Replica {
                 }
             };
             records.push(LogRecord::Write(KeyedEntry::new(key, right)));
+        }
+        if records.is_empty() {
+            return Ok(());
         }
         self.log.append(&records).await?;
         for record in records {

@@ -111,22 +111,28 @@ async fn expire(node: &Running, key: &str, ttl: Duration) {
     assert!(answer.timestamp.is_some(), "not applied");
 }
 
+/// There are so many entries that keys and their members are corrected in different steps.
 #[tokio::test(start_paused = true)]
-async fn a_large_set_keeps_its_members_when_the_clock_is_set_back() {
+async fn many_sets_keep_their_members_or_stay_expired_when_the_clock_is_set_back() {
     let (_disk, node) = alone(&MemoryNetwork::new()).await;
     set_ahead(&node, HOUR).await;
-    // Many keys, so that the entries of some are corrected in different steps.
-    let keys: Vec<_> = (0..100).map(|n| named(&format!("set-{n}"))).collect();
     let mut members = Vec::new();
-    for key in &keys {
-        node.client().remove(key.clone(), with_quorum("1")).await.unwrap();
-        members.extend((0..100).map(|n| key.with_member(n.to_string()).unwrap()));
+    for number in 0..160 {
+        let (name, expires) = (format!("set-{number}"), number % 2 == 0);
+        node.remove(&name, "1").await.unwrap();
+        for member in (0..30).map(|n| named(&name).with_member(n.to_string()).unwrap()) {
+            node.client().add(member.clone(), Value::nothing(), with_quorum("1")).await.unwrap();
+            members.push((member, expires));
+        }
+        if expires {
+            expire(&node, &name, Duration::from_secs(1)).await;
+        }
     }
-    for member in &members {
-        node.client().add(member.clone(), Value::nothing(), with_quorum("1")).await.unwrap();
-    }
+    tokio::time::sleep(Duration::from_secs(2)).await;
     set_ahead(&node, Duration::ZERO).await;
-    assert_eq!(members.iter().filter(|member| reads(&node, member).is_none()).count(), 0);
+    for (member, has_expired) in members {
+        assert_eq!(reads(&node, &member).is_none(), has_expired, "{member:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

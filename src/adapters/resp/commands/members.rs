@@ -16,7 +16,7 @@ const SCANNED_AT_ONCE: usize = 1_000;
 const MAX_PAGES: usize = 64;
 
 /// Up to this many random members are looked up one by one. For more, all members are read.
-const MAX_LOOKED_UP: usize = 16;
+const MAX_LOOKED_UP: usize = 4;
 
 pub(crate) fn name(member: &Key) -> Vec<u8> {
     member.member().unwrap_or_default().into_owned()
