@@ -2,8 +2,9 @@
 //! free what has expired at different times, restart, lose the end of their logs, are cut off, and forget removals. The
 //! merges, the fence and the choice of shares are those of the product.
 //!
-//! `LALLY_TEST_MODEL=100000 cargo test --release --test it -- model` runs more seeds of each mix. About one in 50,000
-//! runs then fails, in one of two known ways. `docs/consistency.md` describes them under "Expiry".
+//! `LALLY_TEST_MODEL=100000 cargo test --release --test it -- model` runs more seeds of each mix. Some of those fail.
+//! `docs/consistency.md` describes two causes under "Expiry". The checks also report a lost value that comes back, or that
+//! stays lost.
 
 mod node;
 mod rules;

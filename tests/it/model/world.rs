@@ -329,9 +329,7 @@ impl World {
         let until = (op == Op::Expire)
             .then(|| at(now.as_nanos() + self.random.random_range(1..=25) * SECOND));
         let parts = state.parts.iter().filter(|(part, _)| part.share().is_none());
-        // A lost value is not dead. Another node may still have it.
-        let members =
-            parts.filter(|(_, entry)| entry.value().is_some_and(|value| !value.is_lost()));
+        let members = parts.filter(|(_, entry)| entry.value().is_some());
         let members = members.map(|(member, entry)| (member.clone(), entry.version));
         let after = state.life_before((now, self.nodes[node].horizon), || state.oldest(now));
         let lifetime = Value::later_lifetime(after, until);
@@ -480,20 +478,13 @@ impl World {
         let before = seen(&self.nodes[0], at(now));
         self.nodes.iter_mut().for_each(|node| node.certify(now - 1));
         ensure(seen(&self.nodes[0], at(now)) == before, "a horizon changes what is read")?;
-        // Lost values come back from the log.
-        let is_lost = |entry: &Entry| entry.value().is_some_and(Value::is_lost);
-        let has_lost = self.nodes[0].state.entries().any(is_lost);
         self.nodes[0].restart();
-        let after = seen(&self.nodes[0], at(now));
-        let has_all = before.0.iter().all(|(cell, version)| after.0.get(cell) == Some(version))
-            && before.1.clone()?.is_subset(&after.1.clone()?);
-        ensure(after == before || (has_lost && has_all), "a restart changes what is read")?;
+        ensure(seen(&self.nodes[0], at(now)) == before, "a restart changes what is read")?;
         let end = now + 300 * SECOND;
         let lives = self.nodes[1].is_alive(at(end));
         self.nodes[1].certify(end);
         let left = &self.nodes[1].state;
-        let is_clean =
-            !left.entries().any(Entry::is_tombstone) && (lives || left.entries().all(is_lost));
+        let is_clean = !left.entries().any(Entry::is_tombstone) && (lives || left.is_empty());
         ensure(is_clean, "something is left for ever")
     }
 
