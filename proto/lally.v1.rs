@@ -54,7 +54,7 @@ pub mod request {
         #[prost(message, tag = "3")]
         Read(super::Read),
         #[prost(message, tag = "5")]
-        Call(super::Call),
+        Call(::prost::alloc::boxed::Box<super::Call>),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -220,17 +220,17 @@ pub mod reply {
         Rejected(::prost::alloc::string::String),
         /// The answer to a read.
         #[prost(message, tag = "5")]
-        Copy(super::Copy),
+        Copy(::prost::alloc::boxed::Box<super::Copy>),
         /// The answer to a call.
         #[prost(message, tag = "6")]
-        Called(super::Called),
+        Called(::prost::alloc::boxed::Box<super::Called>),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Applied {
     /// For a removal: what it removed.
-    #[prost(message, optional, tag = "1")]
-    pub previous: ::core::option::Option<Entry>,
+    #[prost(message, optional, boxed, tag = "1")]
+    pub previous: ::core::option::Option<::prost::alloc::boxed::Box<Entry>>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Version {

@@ -66,9 +66,6 @@ fn environment() -> Result<Vec<(String, String)>, String> {
 /// Runs a node until it is asked to stop.
 fn serve(origin: ConfigInputs) -> Result<(), RunError> {
     let (config, settings) = origin.load()?;
-    // The allocator asks for huge pages, and uses few of them in full. For 1,000,000 small keys, that is 5 % more memory.
-    #[cfg(target_os = "linux")]
-    rustix::thread::disable_transparent_huge_pages(true).ok();
     let set_log_level = start_logging(&config);
     let reloading = Reloading { origin, settings, set_log_level };
     let cannot = |error| RunError::Server { server: "async runtime", error };

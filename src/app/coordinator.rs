@@ -32,8 +32,8 @@ use crate::app::runtime::settings::RequestLimits;
 use crate::app::runtime::tasks::Tasks;
 use crate::app::watching::watcher::Watcher;
 use crate::domain::{
-    Content, Forgotten, Key, KeyPage, KeyType, MemberState, MemoryLimit, NodeId, StopCheck,
-    StopCheckMember, StopRisk, Value,
+    Content, Forgotten, Key, KeyPage, KeyType, MemberState, NodeId, QuorumSpec, StopCheck,
+    StopCheckMember, StopRisk, TraceContext, Value,
 };
 use crate::ports::{
     Answer, BackupStream, ChangeStream, ChangeWaiter, ClientApi, ClientError, ClusterStatus,
@@ -109,19 +109,17 @@ impl ClientApi for Coordinator {
             self.replica.check_type(&key, Some(KeyType::of_member(&value)))?;
         }
         let content = Content::Live(value);
-        self.check_memory(&key, &content, limits.max_memory)?;
+        self.replica.check_memory(&key, &content, limits.max_memory)?;
         let hooks = self.ask_hooks(OpKind::Add, &key, content.value()).await?;
         let quorum = options.quorum.unwrap_or(limits.write_quorum);
         let trace = options.trace;
         if let Some(condition) = options.condition {
             let work = Work::Action(key, HomeAction::Write(content, condition));
-            return Ok(self.home.ask(work, quorum, deadline, trace).await?.answer);
+            return self.ask_home(work, quorum, deadline, trace).await;
         }
         let write = |key, content| Write::new(key, content, quorum, deadline, trace);
-        if key.is_part()
-            && let state = self.replica.read(&key.whole())
-            && let Some(lifetime) = self.replica.new_lifetime(&key, &state)
-        {
+        let new_lifetime = || self.replica.new_lifetime(&key, &self.replica.read(&key.whole()));
+        if let Some(lifetime) = key.is_part().then(new_lifetime).flatten() {
             // Otherwise the member would expire with what the key held before.
             self.writer.write(write(key.whole(), Content::Live(lifetime))).await?;
         }
@@ -159,7 +157,7 @@ impl ClientApi for Coordinator {
     ) -> Result<Answer, ClientError> {
         let limits = self.live.limits();
         let deadline = self.check_write_request(&options, &limits)?;
-        self.check_memory(&key, &Content::Live(Value::sum(by)), limits.max_memory)?;
+        self.replica.check_memory(&key, &Content::Live(Value::sum(by)), limits.max_memory)?;
         let hooks = self.ask_hooks(OpKind::Increment, &key, None).await?;
         let quorum = options.quorum.unwrap_or(limits.write_quorum);
         let work = Work::Action(key, HomeAction::Increment(by));
@@ -192,7 +190,7 @@ impl ClientApi for Coordinator {
         let trace = options.trace;
         if let Some(condition) = options.condition {
             let work = Work::Action(key, HomeAction::Write(content, condition));
-            return Ok(self.home.ask(work, quorum, deadline, trace).await?.answer);
+            return self.ask_home(work, quorum, deadline, trace).await;
         }
         self.write(Write::new(key, content, quorum, deadline, trace), hooks).await
     }
@@ -332,21 +330,15 @@ impl Coordinator {
         Ok(deadline)
     }
 
-    /// Checks whether the key may have another member, and whether there is memory for a value. Writes in flight are not counted, so together they may
-    /// exceed the limit.
-    fn check_memory(
+    /// Has a conditional write carried out at the home node. Boxed, so that the futures of plain writes stay small.
+    async fn ask_home(
         &self,
-        key: &Key,
-        content: &Content,
-        limit: MemoryLimit,
-    ) -> Result<(), ClientError> {
-        self.replica.check_member_count(key)?;
-        if limit == MemoryLimit::NONE {
-            return Ok(());
-        }
-        let (used, held) = (self.replica.store().stats().memory_bytes, self.replica.read(key).own);
-        let admitted = limit.check_growth(used, key, held.as_ref(), content);
-        admitted.map_err(|full| ClientError::MemoryFull { max_memory: full.limit_bytes })
+        work: Work,
+        quorum: QuorumSpec,
+        deadline: Instant,
+        trace: Option<TraceContext>,
+    ) -> Result<Answer, ClientError> {
+        Ok(Box::pin(self.home.ask(work, quorum, deadline, trace)).await?.answer)
     }
 
     async fn write(&self, write: Write, hooks: Duration) -> Result<Answer, ClientError> {
@@ -388,9 +380,9 @@ impl Coordinator {
         }
         let since = Instant::now();
         let (key, value, origin) = (key.clone(), value.cloned(), Origin::Client);
-        self.hooks
-            .before(Operation { key, kind, origin, value, expires: None, version: None })
-            .await?;
+        let operation = Operation { key, kind, origin, value, expires: None, version: None };
+        // Boxed, because most nodes have no such hooks.
+        Box::pin(self.hooks.before(operation)).await?;
         Ok(since.elapsed())
     }
 }
@@ -399,6 +391,7 @@ impl Coordinator {
 mod tests {
     use super::*;
     use crate::app::fixture::{Fixture, TestNode, announced, key, live, member};
+    use crate::domain::MemoryLimit;
     use crate::domain::{Entry, KeyedEntry, Phase};
 
     /// A node whose memory limit is exactly what these values take under keys of one letter.

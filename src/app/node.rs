@@ -166,6 +166,7 @@ impl Node {
             handoff: Arc::clone(&handoff),
             tasks: tasks.clone(),
             abandoned_writes: AbandonedWrites::default(),
+            batch_writes: settings.batch_writes,
             peer_timeout: settings.peer_timeout,
         });
         let reader = Arc::new(Reader {

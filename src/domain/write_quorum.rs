@@ -70,6 +70,13 @@ impl WriteQuorum {
         }
     }
 
+    /// Whether the write stays pending whatever any one replica answers next.
+    pub fn needs_two_answers(&self) -> bool {
+        let (achieved, outstanding) = (self.achieved(), self.outstanding());
+        !self.required.is_met_by(achieved + 1)
+            && self.required.is_met_by(achieved + outstanding.saturating_sub(1))
+    }
+
     /// The number of replicas known to hold the entry.
     pub fn achieved(&self) -> usize {
         self.count(Answer::Acknowledged)
@@ -146,6 +153,9 @@ mod tests {
             let mut failed = machine.clone();
             failed.record_failure(node(i));
             explore(&failed, n, acks, fails | bit, required);
+            let stays_pending =
+                [acked, failed].iter().all(|next| next.progress() == Progress::Pending);
+            assert_eq!(machine.needs_two_answers(), stays_pending);
         }
     }
 

@@ -22,6 +22,7 @@ mod peer_stats;
 mod program;
 mod quarantine;
 mod replica;
+mod scheduling;
 mod status;
 mod store;
 mod transport;
@@ -49,6 +50,7 @@ pub use replica::{
     ApplyContext, ApplyError, Caller, Certification, EntryChunk, EntryStream, MAX_FETCHED,
     NotCertified, NotJoined, ReplicaApi, WriteReply,
 };
+pub use scheduling::yield_to_ready_tasks;
 pub use status::{
     ClusterStatus, ComparisonStats, MemberStatus, NodeStats, NodeStatus, ReloadStats,
 };

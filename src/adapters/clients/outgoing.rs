@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use crate::adapters::yield_to_ready_tasks::yield_to_ready_tasks;
+use crate::ports::yield_to_ready_tasks;
 
 /// Larger writes are not delayed, because copying them costs as much as it saves.
 const WAITING_BYTES: usize = 4 * 1_024;

@@ -228,7 +228,8 @@ impl State {
 
     fn take_batch(&mut self) -> RequestBatch {
         self.sweep();
-        let mut batch = RequestBatch::default();
+        let mut batch =
+            RequestBatch { requests: Vec::with_capacity(self.queue.len()), fragment: None };
         let (mut bytes, sent) = (0, Instant::now());
         while bytes < BATCH_BYTES {
             let Some(call) = self.queue.pop_front() else { break };

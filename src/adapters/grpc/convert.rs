@@ -113,7 +113,7 @@ pub(super) fn trace_to_wire(trace: Option<TraceContext>) -> Bytes {
 pub(super) fn reply_from_wire(reply: wire::reply::Kind) -> Result<WriteReply, PeerError> {
     match reply {
         wire::reply::Kind::Applied(applied) => {
-            let previous = applied.previous.as_ref().map(entry_from_wire).transpose()?;
+            let previous = applied.previous.as_deref().map(entry_from_wire).transpose()?;
             Ok(WriteReply::Applied { previous })
         }
         wire::reply::Kind::Superseded(by) => {
@@ -129,7 +129,7 @@ pub(super) fn reply_from_wire(reply: wire::reply::Kind) -> Result<WriteReply, Pe
 pub(super) fn reply_to_wire<E: ToString>(reply: Result<WriteReply, E>) -> wire::reply::Kind {
     match reply {
         Ok(WriteReply::Applied { previous }) => {
-            let previous = previous.as_ref().map(entry_to_wire);
+            let previous = previous.as_ref().map(entry_to_wire).map(Box::new);
             wire::reply::Kind::Applied(wire::Applied { previous })
         }
         Ok(WriteReply::Superseded { by }) => wire::reply::Kind::Superseded(wire::Version {
@@ -375,7 +375,7 @@ mod tests {
                     match request.kind {
                         Some(wire::request::Kind::Write(entry)) => drop(keyed_from_wire(&entry)),
                         Some(wire::request::Kind::Read(read)) => drop(target_from_wire(&read)),
-                        Some(wire::request::Kind::Call(call)) => drop(call_from_wire(call)),
+                        Some(wire::request::Kind::Call(call)) => drop(call_from_wire(*call)),
                         None => {}
                     }
                 }

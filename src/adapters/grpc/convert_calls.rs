@@ -144,7 +144,7 @@ pub(super) fn answer_from_wire(
     reply: wire::reply::Kind,
 ) -> Result<Result<HomeAnswer, Refusal>, PeerError> {
     let called = match reply {
-        wire::reply::Kind::Called(called) => called,
+        wire::reply::Kind::Called(called) => *called,
         wire::reply::Kind::Rejected(why) => return Err(PeerError::Rejected(why)),
         _ => return Err(Malformed::from("unexpected reply to a call").into()),
     };
@@ -238,7 +238,7 @@ mod tests {
             HomeAnswer { answer, reply, written }
         });
         for answer in refused.chain(done.map(Ok)) {
-            let wire = wire::reply::Kind::Called(answer_to_wire(answer.clone()));
+            let wire = wire::reply::Kind::Called(answer_to_wire(answer.clone()).into());
             assert_eq!(answer_from_wire(wire), Ok(answer));
         }
     }
@@ -259,6 +259,6 @@ mod tests {
             assert!(call_from_wire(call).is_err());
         }
         let unknown = wire::Called { refused: 7, ..wire::Called::default() };
-        assert!(answer_from_wire(wire::reply::Kind::Called(unknown)).is_err());
+        assert!(answer_from_wire(wire::reply::Kind::Called(unknown.into())).is_err());
     }
 }

@@ -66,10 +66,10 @@ pub(super) fn copy_to_wire(copy: &KeyState) -> wire::reply::Kind {
     let wire = |part| copy.get(part).map(entry_to_wire);
     let part =
         |(key, entry): (&Key, &Entry)| wire::Entry { key: stored(key), ..entry_to_wire(entry) };
-    wire::reply::Kind::Copy(wire::Copy {
+    wire::reply::Kind::Copy(Box::new(wire::Copy {
         entry: wire(Part::Own),
         lifetime: wire(Part::Lifetime),
         parts: copy.parts.iter().map(part).collect(),
         through: copy.through.as_ref().map(stored).unwrap_or_default(),
-    })
+    }))
 }

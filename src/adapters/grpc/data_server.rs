@@ -185,7 +185,8 @@ impl DataServer {
         let _token = self.tasks.token();
         let Some(batch) = self.reassembly.accept(part)? else { return Ok(()) };
         let received = Instant::now();
-        let (mut ids, mut writes) = (Vec::with_capacity(batch.requests.len()), Vec::new());
+        let count = batch.requests.len();
+        let (mut ids, mut writes) = (Vec::with_capacity(count), Vec::with_capacity(count));
         let mut traces = Vec::new();
         for request in batch.requests {
             let (id, trace) = (request.id, TraceContext::from_bytes(&request.trace));
@@ -203,7 +204,7 @@ impl DataServer {
                     Ok(target) => Kind::Read(target),
                     Err(malformed) => Kind::Malformed(malformed.0),
                 },
-                Some(request::Kind::Call(call)) => match call_from_wire(call) {
+                Some(request::Kind::Call(call)) => match call_from_wire(*call) {
                     Ok(call) => {
                         self.begin_call(id, call, trace);
                         continue;
@@ -243,9 +244,9 @@ impl DataServer {
         self.calling.push(Box::pin(async move {
             let caller = Caller { node: caller, waited: Duration::ZERO };
             let kind = match replica.call(call, caller, trace).await {
-                Ok(answer) => reply::Kind::Called(answer_to_wire(Ok(answer))),
+                Ok(answer) => reply::Kind::Called(answer_to_wire(Ok(answer)).into()),
                 Err(ClientError::Refused(refusal)) => {
-                    reply::Kind::Called(answer_to_wire(Err(refusal)))
+                    reply::Kind::Called(answer_to_wire(Err(refusal)).into())
                 }
                 Err(error) => reply::Kind::Rejected(error.to_string()),
             };

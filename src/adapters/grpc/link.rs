@@ -19,9 +19,8 @@ use tokio::time::Instant;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use crate::adapters::yield_to_ready_tasks::yield_to_ready_tasks;
-use crate::domain::NodeId;
-use crate::ports::{PeerCall, PeerError, PeerStats};
+use crate::domain::{NodeId, TraceContext};
+use crate::ports::{PeerCall, PeerError, PeerStats, yield_to_ready_tasks};
 
 use super::calls::{CallResult, Calls, StreamNumber};
 use super::dial::client;
@@ -80,19 +79,34 @@ impl Link {
         (Self { shared }, work)
     }
 
-    /// Sends a request and waits for its reply.
-    pub(super) async fn call(&self, kind: request::Kind, call: PeerCall) -> CallResult {
+    /// Queues a request. The future waits for the reply. It does not hold the request, so that it stays small.
+    pub(super) fn call(
+        &self,
+        kind: request::Kind,
+        call: PeerCall,
+    ) -> impl Future<Output = CallResult> + use<> {
+        let (queued, timeout) = (self.queue(kind, call.trace), call.timeout);
+        async move {
+            match tokio::time::timeout(timeout, queued?).await {
+                Ok(Ok(reply)) => reply,
+                // The task ended or is slow. The request may have been sent.
+                Ok(Err(_)) | Err(_) => Err(PeerError::TimedOut),
+            }
+        }
+    }
+
+    fn queue(
+        &self,
+        kind: request::Kind,
+        trace: Option<TraceContext>,
+    ) -> Result<oneshot::Receiver<CallResult>, PeerError> {
         if let Some(down) = self.shared.down.load().as_deref() {
             self.shared.is_called.store(true, Ordering::Relaxed);
             return Err(down.clone());
         }
         let (reply, answered) = oneshot::channel();
-        self.shared.calls.queue(kind, call.trace, reply)?;
-        match tokio::time::timeout(call.timeout, answered).await {
-            Ok(Ok(reply)) => reply,
-            // The task ended or is slow. The request may have been sent.
-            Ok(Err(_)) | Err(_) => Err(PeerError::TimedOut),
-        }
+        self.shared.calls.queue(kind, trace, reply)?;
+        Ok(answered)
     }
 
     /// Counts a call if it failed.

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rapidhash::fast::RandomState;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -50,7 +51,7 @@ pub struct GrpcPeers {
     handshake: Handshake,
     dial: Dial,
     /// Read for every call. Replaced when a peer appears or moves.
-    links: ArcSwap<HashMap<NodeId, Arc<Links>>>,
+    links: ArcSwap<HashMap<NodeId, Arc<Links>, RandomState>>,
     places: Mutex<ChannelPool>,
     /// How much data each peer holds, as it said last.
     holdings: Mutex<HashMap<NodeId, Holdings>>,
@@ -201,10 +202,9 @@ impl PeerTransport for GrpcPeers {
         call: PeerCall,
     ) -> Result<WriteReply, PeerError> {
         let _call = self.begin()?;
-        let request = request::Kind::Write(keyed_to_wire(&write));
         let links = self.links(peer)?;
-        let link = &links.writes;
-        link.counted(link.call(request, call).await.and_then(reply_from_wire))
+        let reply = links.writes.call(request::Kind::Write(keyed_to_wire(&write)), call);
+        links.writes.counted(reply.await.and_then(reply_from_wire))
     }
 
     async fn call(
@@ -214,7 +214,7 @@ impl PeerTransport for GrpcPeers {
         options: PeerCall,
     ) -> Result<Result<HomeAnswer, Refusal>, PeerError> {
         let _call = self.begin()?;
-        let request = request::Kind::Call(call_to_wire(&call));
+        let request = request::Kind::Call(call_to_wire(&call).into());
         if request.encoded_len() > HomeCall::MAX_BYTES {
             // The peer would close the stream, with the calls of all other clients.
             return Ok(Err(Refusal::TooLong));
@@ -231,10 +231,9 @@ impl PeerTransport for GrpcPeers {
         call: PeerCall,
     ) -> Result<KeyState, PeerError> {
         let _call = self.begin()?;
-        let request = request::Kind::Read(target_to_wire(&target));
         let links = self.links(peer)?;
-        let link = &links.reads;
-        link.counted(link.call(request, call).await.and_then(copy_from_wire))
+        let reply = links.reads.call(request::Kind::Read(target_to_wire(&target)), call);
+        links.reads.counted(reply.await.and_then(copy_from_wire))
     }
 
     async fn resolve(&self, addr: &str) -> Vec<String> {

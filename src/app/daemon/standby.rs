@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::adapters::yield_to_ready_tasks::yield_to_ready_tasks;
+use crate::ports::yield_to_ready_tasks;
 
 /// When the standby thread is released, and for how long.
 #[derive(Debug, Clone, Copy)]

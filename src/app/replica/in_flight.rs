@@ -6,6 +6,7 @@
 //! is over when the next one has begun and all its changes have ended. This is epoch-based reclamation
 //! (Fraser, "Practical lock-freedom", 2004), with one waiter at a time and two epochs.
 
+use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{Mutex, Notify};
@@ -19,27 +20,34 @@ pub(crate) struct InFlightChanges {
     waiting: Mutex<()>,
 }
 
-/// A change in flight, until dropped.
+/// A change in flight, until dropped. `T` points to the changes.
 #[derive(Debug)]
-pub(crate) struct Change<'a> {
-    in_flight: &'a InFlightChanges,
+pub(crate) struct Change<T: Deref<Target = InFlightChanges>> {
+    in_flight: T,
     epoch: usize,
 }
 
-impl InFlightChanges {
+impl<T: Deref<Target = InFlightChanges> + Clone> Change<T> {
     /// Begins a change. This must come before the change is checked and logged. A waiter first stores
     /// what later checks have to see, then waits for the changes that began before. All of this is
     /// sequentially consistent.
-    pub(crate) fn begin(&self) -> Change<'_> {
+    pub(crate) fn begin(in_flight: &T) -> Self {
         loop {
-            let epoch = self.epoch.load(Ordering::SeqCst);
-            self.counter_for_epoch(epoch).fetch_add(1, Ordering::SeqCst);
-            let change = Change { in_flight: self, epoch };
+            let epoch = in_flight.epoch.load(Ordering::SeqCst);
+            in_flight.counter_for_epoch(epoch).fetch_add(1, Ordering::SeqCst);
+            let change = Self { in_flight: in_flight.clone(), epoch };
             // A waiter may have looked between the two steps.
-            if self.epoch.load(Ordering::SeqCst) == epoch {
+            if in_flight.epoch.load(Ordering::SeqCst) == epoch {
                 return change;
             }
         }
+    }
+}
+
+impl InFlightChanges {
+    /// See [`Change::begin`].
+    pub(crate) fn begin(&self) -> Change<&Self> {
+        Change::begin(&self)
     }
 
     /// Waits until every change that began before has ended. Cancel safe.
@@ -68,7 +76,7 @@ impl InFlightChanges {
     }
 }
 
-impl Drop for Change<'_> {
+impl<T: Deref<Target = InFlightChanges>> Drop for Change<T> {
     fn drop(&mut self) {
         if self.in_flight.counter_for_epoch(self.epoch).fetch_sub(1, Ordering::SeqCst) == 1 {
             self.in_flight.left.notify_one();

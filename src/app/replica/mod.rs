@@ -12,3 +12,4 @@ pub(crate) mod replay;
 pub(crate) mod replica;
 pub(crate) mod slow_calls;
 mod views;
+pub(crate) mod write_batch;

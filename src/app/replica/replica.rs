@@ -30,6 +30,7 @@ use super::fence::{Fence, Horizon};
 use super::in_flight::InFlightChanges;
 use super::missed_entries::MissedEntries;
 use super::replay::LogReplay;
+use super::write_batch::WriteBatch;
 
 /// How long it took to apply writes here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -50,7 +51,8 @@ pub struct Replica {
     pub(crate) fence: Fence,
     /// Held while a horizon is made durable. Only one can be at a time.
     pub(crate) certifying: tokio::sync::Mutex<()>,
-    pub(crate) in_flight: InFlightChanges,
+    pub(crate) in_flight: Arc<InFlightChanges>,
+    pub(super) batch: WriteBatch,
     /// Where scans for tombstones run.
     pub(crate) scans: StoreScans,
     pub(super) expiries: Arc<Expiries>,
@@ -77,7 +79,8 @@ impl Replica {
             lifecycle,
             fence: Fence::new(Arc::new(Horizon::default())),
             certifying: tokio::sync::Mutex::default(),
-            in_flight: InFlightChanges::default(),
+            in_flight: Arc::default(),
+            batch: WriteBatch::default(),
             scans: StoreScans::default(),
             expiries: Arc::default(),
             feed: ChangeFeed::default(),

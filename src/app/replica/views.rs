@@ -1,9 +1,10 @@
 //! What keys are and hold on this node, as clients see it.
 
 use crate::domain::{
-    Entry, Key, KeyState, KeyType, KeyedEntry, ReadTarget, Timestamp, Value, Version,
+    Content, Entry, Key, KeyState, KeyType, KeyedEntry, MemoryLimit, ReadTarget, Timestamp, Value,
+    Version,
 };
-use crate::ports::Refusal;
+use crate::ports::{ClientError, Refusal};
 
 use super::replica::Replica;
 
@@ -42,6 +43,25 @@ impl Replica {
         let is_full = || self.store().live_parts(&member.whole()) >= MAX_MEMBERS;
         let is_refused = member.is_part() && self.read(member).own.is_none() && is_full();
         if is_refused { Err(Refusal::TooManyMembers) } else { Ok(()) }
+    }
+
+    /// Checks whether the key may have another member, and whether there is memory for a value. Writes in flight are not
+    /// counted, so together they may exceed the limit.
+    pub(crate) fn check_memory(
+        &self,
+        key: &Key,
+        content: &Content,
+        limit: MemoryLimit,
+    ) -> Result<(), ClientError> {
+        self.check_member_count(key)?;
+        if limit == MemoryLimit::NONE {
+            return Ok(());
+        }
+        let used = self.store().stats().memory_bytes;
+        let check = |held: Option<Entry>| limit.check_growth(used, key, held.as_ref(), content);
+        // What the write replaces only matters near the limit.
+        let admitted = check(None).or_else(|_| check(self.read(key).own));
+        admitted.map_err(|full| ClientError::MemoryFull { max_memory: full.limit_bytes })
     }
 
     /// See [`KeyState::is_from_ended_life`].

@@ -38,6 +38,8 @@ pub(crate) struct ReplicaReply {
     pub(crate) attempt: u8,
     pub(crate) node: NodeId,
     pub(crate) result: Result<WriteReply, Failure>,
+    /// When it arrived, if that may be earlier than it is looked at.
+    pub(crate) arrived: Option<Instant>,
 }
 
 /// Why a replica did not accept a write.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::domain::{Content, Key, KeyType, KeyedEntry, Timestamp, Value};
 use crate::ports::{
     ApplyError, ClientError, ExpiryCondition, HomeAction, HomeCall, LogError, Refusal, Transaction,
-    WriteCondition, WriteReply,
+    WriteCondition, WriteReply, yield_to_ready_tasks,
 };
 
 use super::home_calls::HomeCalls;
@@ -50,8 +50,17 @@ impl HomeCalls {
         answered: oneshot::Receiver<TurnResult>,
     ) -> Option<TurnResult> {
         let deadline = waiting.deadline;
+        // The adapter of programs batches them itself.
+        let waits_for_more = self.writer.batch_writes && matches!(waiting.work, Work::Action(..));
         match self.turns.put(waiting) {
             Ok(None) => {}
+            Ok(Some(holder)) if waits_for_more => {
+                let work = Box::pin(Arc::clone(self).carry_out_waiting(holder));
+                self.tasks.spawn(async move {
+                    yield_to_ready_tasks().await;
+                    work.await;
+                });
+            }
             Ok(Some(holder)) => {
                 let mut work = Box::pin(Arc::clone(self).carry_out_waiting(holder));
                 // If the log does not wait for the disk, this is all.

@@ -32,7 +32,7 @@ impl Drop for DetachOnDrop {
         if tokio::runtime::Handle::try_current().is_ok() {
             let Writer { tasks, abandoned_writes, .. } = &*Arc::clone(&running.writer);
             let is_open = running.quorum.progress() != Progress::Met;
-            tasks.spawn(running.finish(is_open.then(|| abandoned_writes.begin())));
+            tasks.spawn(Box::new(running).finish(is_open.then(|| abandoned_writes.begin())));
         }
     }
 }

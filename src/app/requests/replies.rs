@@ -1,17 +1,24 @@
 //! `Replies`: the replies that a write waits for, from this node and from the others.
 
-use std::future::ready;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use super::attempt::ReplicaReply;
+use crate::domain::{KeyedEntry, NodeId};
+use crate::ports::Origin;
+
+use super::attempt::{Failure, ReplicaReply};
+use super::write::Writer;
 
 /// The pending replies.
 #[derive(Default)]
 pub(crate) struct Replies {
     /// This node's own reply to the current attempt.
     own: Option<BoxFuture<'static, ReplicaReply>>,
+    /// Whether a task applies the write here, so that `own` only waits for the result.
+    own_is_batched: bool,
     /// The replies of the others, and this node's to earlier attempts. They are so few that polling all is
     /// cheaper than tracking which one woke.
     others: Vec<BoxFuture<'static, ReplicaReply>>,
@@ -25,10 +32,35 @@ impl Replies {
         self.others.push(Box::pin(reply));
     }
 
-    /// Waits for this node's reply to a new attempt.
-    pub(crate) fn await_own(&mut self, reply: impl Future<Output = ReplicaReply> + Send + 'static) {
-        let before = self.own.replace(Box::pin(reply));
-        self.others.extend(before);
+    /// Applies a new attempt on this node, and waits for its reply.
+    pub(crate) fn apply_here(
+        &mut self,
+        writer: &Writer,
+        write: KeyedEntry,
+        attempt: u8,
+        node: NodeId,
+    ) {
+        let reply = move |result: Result<_, _>, arrived| ReplicaReply {
+            attempt,
+            node,
+            result: result.map_err(Failure::Here),
+            arrived,
+        };
+        let Writer { replica, tasks, batch_writes, .. } = writer;
+        let batched = if *batch_writes { replica.apply_batched(write, tasks) } else { Err(write) };
+        self.own_is_batched = batched.is_ok();
+        let own = match batched {
+            Ok(applied) => applied.map(move |(result, at)| reply(result, Some(at))).boxed(),
+            Err(write) => {
+                let replica = Arc::clone(replica);
+                async move { reply(replica.apply_one(write, Origin::Client).await, None) }.boxed()
+            }
+        };
+        self.others.extend(self.own.replace(own));
+    }
+
+    pub(crate) const fn own_is_batched(&self) -> bool {
+        self.own_is_batched
     }
 
     pub(crate) const fn own_pending(&self) -> bool {
@@ -44,19 +76,19 @@ impl Replies {
     }
 
     /// The next reply; `None` when none is pending. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Option<ReplicaReply> {
+    ///
+    /// `needs_other` means that nothing can be decided before another node replies. Then the end of a batch does not
+    /// wake the request, which would cost half of what the batch saves.
+    pub(crate) async fn next(&mut self, needs_other: bool) -> Option<ReplicaReply> {
         std::future::poll_fn(|context| {
             // Sends the write to the others first, because the disk may block this thread
-            // with the write here.
-            let mut reply = self.poll_others(context);
-            if let Some(own) = &mut self.own
-                && let Poll::Ready(ours) = own.as_mut().poll(context)
-            {
-                self.own = None;
-                if let Some(theirs) = reply.replace(ours) {
-                    self.await_other(ready(theirs));
+            // with a write that is not batched.
+            let reply = self.poll_others(context).or_else(|| {
+                if needs_other && self.own_is_batched && self.others_pending() {
+                    return self.poll_own(&mut Context::from_waker(Waker::noop()));
                 }
-            }
+                self.poll_own(context)
+            });
             if reply.is_none() && !self.all_received() {
                 return Poll::Pending;
             }
@@ -65,22 +97,19 @@ impl Replies {
         .await
     }
 
-    /// Polls all of them, even after one has replied.
+    fn poll_own(&mut self, context: &mut Context<'_>) -> Option<ReplicaReply> {
+        let Poll::Ready(reply) = self.own.as_mut()?.as_mut().poll(context) else { return None };
+        self.own = None;
+        Some(reply)
+    }
+
     fn poll_others(&mut self, context: &mut Context<'_>) -> Option<ReplicaReply> {
-        let (mut first, mut place) = (None, 0);
-        while let Some(other) = self.others.get_mut(place) {
-            match other.as_mut().poll(context) {
-                Poll::Pending => place += 1,
-                Poll::Ready(reply) if first.is_none() => {
-                    drop(self.others.swap_remove(place));
-                    first = Some(reply);
-                }
-                Poll::Ready(reply) => {
-                    *other = Box::pin(ready(reply));
-                    place += 1;
-                }
+        for (place, other) in self.others.iter_mut().enumerate() {
+            if let Poll::Ready(reply) = other.as_mut().poll(context) {
+                drop(self.others.remove(place));
+                return Some(reply);
             }
         }
-        first
+        None
     }
 }

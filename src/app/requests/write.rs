@@ -1,9 +1,9 @@
 //! The write path: a write goes to this node and all others at once, and is answered when its quorum is met.
 //!
 //! [`WriteQuorum`] makes the decision. The code here only waits: for replies, for the deadline, and for what
-//! follows the answer. Every failed delivery becomes a hint. The request waits for its own write, without a
-//! task in between. When it is answered, or its client disconnects, the rest of the write moves into a task
-//! and continues there. So neither stops a delivery, and a write with nothing left to do costs no task.
+//! follows the answer. Every failed delivery becomes a hint. The request waits for the replies itself. When
+//! it is answered, or its client disconnects, the rest of the write moves into a task and continues there. So
+//! neither stops a delivery.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +24,8 @@ use crate::domain::{
     Version, WriteQuorum,
 };
 use crate::ports::{
-    Answer, ApplyError, ClientError, LogError, Origin, Peer, PeerCall, PeerError, PeerTransport,
-    Verdict, WaitTimes, WriteReply,
+    Answer, ApplyError, ClientError, LogError, Peer, PeerCall, PeerError, PeerTransport, Verdict,
+    WaitTimes, WriteReply,
 };
 
 use super::abandoned_writes::{AbandonedWrite, AbandonedWrites};
@@ -50,6 +50,7 @@ pub(crate) struct Writer {
     pub(crate) tasks: Tasks,
     pub(crate) abandoned_writes: AbandonedWrites,
     pub(crate) peer_timeout: Duration,
+    pub(crate) batch_writes: bool,
 }
 
 impl Writer {
@@ -150,20 +151,18 @@ impl RunningWrite {
             let call = PeerCall { timeout, trace: self.write.trace };
             self.replies.await_other(async move {
                 let result = transport.write(&peer, keyed, call).await;
-                ReplicaReply { attempt, node: peer.id, result: result.map_err(Failure::There) }
+                let result = result.map_err(Failure::There);
+                ReplicaReply { attempt, node: peer.id, result, arrived: None }
             });
         }
-        let (replica, me) = (Arc::clone(&self.writer.replica), view.me().id);
+        let me = view.me().id;
         if self.write.held.is_some() {
             self.in_doubt = true;
             self.quorum.record_ack(me);
             self.queue_hints();
             return;
         }
-        self.replies.await_own(async move {
-            let result = replica.apply_one(keyed, Origin::Client).await;
-            ReplicaReply { attempt, node: me, result: result.map_err(Failure::Here) }
-        });
+        self.replies.apply_here(&self.writer, keyed, attempt, me);
     }
 
     /// If a member holds something newer to which this write yields: the key or member, and that node.
@@ -196,12 +195,13 @@ impl RunningWrite {
     }
 
     /// Continues after the answer, or after the client has disconnected.
-    pub(super) async fn finish(mut self, unawaited: Option<AbandonedWrite>) {
-        if self.decide().await.is_err() {
+    pub(super) async fn finish(mut self: Box<Self>, unawaited: Option<AbandonedWrite>) {
+        // Boxed, because nearly all writes that get here have met their quorum.
+        if unawaited.is_some() && Box::pin(self.decide()).await.is_err() {
             tracing::debug!("write of a disconnected client failed");
         }
         drop(unawaited);
-        while let Some(reply) = self.replies.next().await {
+        while let Some(reply) = self.replies.next(false).await {
             self.record(reply);
         }
     }
@@ -209,8 +209,11 @@ impl RunningWrite {
     /// Collects replies until the client can be answered.
     pub(super) async fn decide(&mut self) -> Outcome {
         let deadline = self.write.deadline;
-        // This node answers most writes with a quorum of one at once, without a timer.
-        if let Some(Some(reply)) = self.replies.next().now_or_never() {
+        // Without a batch, this node answers most writes with a quorum of one at once, without a timer.
+        while self.quorum.required().is_met_by(1)
+            && !self.replies.own_is_batched()
+            && let Some(Some(reply)) = self.replies.next(false).now_or_never()
+        {
             self.record(reply);
             if self.is_met() {
                 return self.outcome();
@@ -246,8 +249,9 @@ impl RunningWrite {
             }
             tokio::select! {
                 biased; // What has arrived by the deadline counts.
-                Some(reply) = self.replies.next() => {
-                    self.note_wait(since.elapsed(), reply.node == self.version.node);
+                Some(reply) = self.replies.next(self.quorum.needs_two_answers()) => {
+                    let waited = reply.arrived.unwrap_or_else(Instant::now).duration_since(since);
+                    self.note_wait(waited, reply.node == self.version.node);
                     self.record(reply);
                 }
                 () = &mut timer => {
@@ -392,7 +396,7 @@ mod tests {
     use crate::app::fixture::{Fixture, NOW, key, live, member, text, version};
     use crate::app::requests::abandoned_writes::MAX_ABANDONED_WRITES;
     use crate::domain::{ClockDrift, Phase, Timestamp, Value};
-    use crate::ports::{LogRecord, MockOpLog, RequestOptions};
+    use crate::ports::{LogRecord, MockOpLog, Origin, RequestOptions};
     use parking_lot::Mutex;
 
     const SECOND: Duration = Duration::from_secs(1);

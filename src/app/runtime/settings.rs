@@ -93,6 +93,9 @@ pub struct NodeSettings {
     pub max_absence: Duration,
     /// Calls of peers that take longer than this are logged; `None` logs none.
     pub slow_log_threshold: Option<Duration>,
+    /// Whether the writes of all ready requests go to the log together. This saves time if one thread serves clients.
+    /// With several, a batch would wake an idle thread.
+    pub batch_writes: bool,
     /// The random seed for intervals and orders.
     pub random_seed: u64,
     /// Where scans of the store run.
@@ -119,6 +122,7 @@ impl NodeSettings {
             tombstone_grace: Duration::from_secs(600),
             max_absence: Duration::from_secs(7 * 24 * 3_600),
             slow_log_threshold: Some(Duration::from_millis(250)),
+            batch_writes: false,
             random_seed: 0,
             scans: StoreScans::Aside,
         }

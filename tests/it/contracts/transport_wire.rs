@@ -46,16 +46,18 @@ use wire::{reply, request};
 
 #[tokio::test]
 async fn an_answer_to_something_else_is_a_breach_of_the_protocol() {
-    let copy = || Some(reply::Kind::Copy(wire::Copy::default()));
+    let copy = || Some(reply::Kind::Copy(Box::default()));
     let applied = || Some(reply::Kind::Applied(wire::Applied { previous: None }));
     let no_utf8 =
         wire::Entry { value: Some(Bytes::from_static(b"\xff")), ..wire::Entry::default() };
-    let odd_removal = wire::Applied { previous: Some(no_utf8.clone()) };
+    let odd_removal = wire::Applied { previous: Some(no_utf8.clone().into()) };
     let to_a_write = [None, copy(), Some(reply::Kind::Applied(odd_removal))];
     let to_a_read = [
         None,
         applied(),
-        Some(reply::Kind::Copy(wire::Copy { entry: Some(no_utf8), ..wire::Copy::default() })),
+        Some(reply::Kind::Copy(
+            wire::Copy { entry: Some(no_utf8), ..wire::Copy::default() }.into(),
+        )),
     ];
     for (answer, to_read) in
         to_a_write.map(|answer| (answer, false)).into_iter().chain(to_a_read.map(|a| (a, true)))
@@ -339,7 +341,7 @@ async fn a_request_that_is_malformed_is_rejected_and_those_beside_it_are_served(
     for id in 1..=5 {
         assert!(matches!(kind(id), Some(reply::Kind::Rejected(_))), "{id}: {:?}", kind(id));
     }
-    assert_eq!(kind(6), Some(&reply::Kind::Copy(wire::Copy::default())));
+    assert_eq!(kind(6), Some(&reply::Kind::Copy(Box::default())));
     assert_eq!(honest.replica.applied().len(), 1);
     assert_eq!(honest.replica.seen().traces, []);
     let trace = Bytes::new();

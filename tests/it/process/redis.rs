@@ -598,3 +598,32 @@ fn no_message_follows_the_end_of_its_subscription() {
     assert_eq!(replies.take_while(is_message).count(), 200);
     assert_eq!(subscriber.call("PING"), Reply::text("PONG"));
 }
+
+#[test]
+fn the_subscriptions_of_a_connection_are_bounded() {
+    let node = start();
+    let mut client = connect(&node);
+    client.call(&format!("SUBSCRIBE a {}", "x".repeat(1_025))).refused("ERR a channel or pattern");
+    let names: Vec<_> = (0..65_536).map(|number| number.to_string()).collect();
+    client.call(&format!("SUBSCRIBE {}", names.join(" ")));
+    for _ in 1..names.len() {
+        client.read().unwrap();
+    }
+    client.call("PSUBSCRIBE more*").refused("ERR a connection can have at most 65536");
+    let again = [Reply::text("subscribe"), Reply::text("0"), Reply::Number(65_536)];
+    assert_eq!(client.call("SUBSCRIBE 0"), Reply::List(again.into()));
+    assert_eq!(connect(&node).call("PUBLISH a text").number(), 0);
+}
+
+/// As `printf ... | nc` does.
+#[test]
+fn a_client_that_has_closed_its_sending_side_gets_all_replies() {
+    let node = start();
+    let mut stream = TcpStream::connect(address(&node)).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.write_all(b"SET k v\r\nGET k\r\n").unwrap();
+    stream.shutdown(std::net::Shutdown::Write).unwrap();
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).unwrap();
+    assert_eq!(replies, "+OK\r\n$1\r\nv\r\n");
+}

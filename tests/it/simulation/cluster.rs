@@ -265,6 +265,7 @@ impl Cluster {
             tombstone_grace: self.forgetfulness.grace,
             max_absence: self.forgetfulness.max_absence,
             random_seed: self.world.pick(0..u64::MAX),
+            batch_writes: site.is_multiple_of(2),
             scans: StoreScans::InPlace,
             ..NodeSettings::new("lally", &Network::addr(site), "none:1")
         }

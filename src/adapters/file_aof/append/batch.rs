@@ -56,10 +56,6 @@ impl Batch {
         self.appends.is_empty()
     }
 
-    pub(crate) const fn appends(&self) -> usize {
-        self.appends.len()
-    }
-
     pub(crate) fn holds_values(&self) -> bool {
         self.appends.iter().any(|append| append.holds_values)
     }

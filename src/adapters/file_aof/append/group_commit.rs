@@ -1,9 +1,9 @@
-//! `GroupCommit`: how long a batch waits for more appends before it is synced, with the policy `always`.
+//! `GroupCommit`: how long a batch waits for more records before it is synced, with the policy `always`.
 //!
 //! Clients that were answered together send their next writes together, a moment later. If a sync starts before these
 //! arrive, it is one more than needed, and the late ones wait for two. So the thread waits until there are as many
-//! appends as the last batch answered, plus those that were queued by then. It waits only for a short time. If the
-//! appends do not come, it does not wait again for a while.
+//! records as the last batch answered, plus those that were queued by then. It waits only for a short time. If the
+//! records do not come, it does not wait again for a while.
 //!
 //! `PostgreSQL` has a similar delay with `commit_delay` and `commit_siblings`. This one needs no settings, since it
 //! follows what clients do.
@@ -21,7 +21,7 @@ const FIRST_SKIPS: u32 = 32;
 const MAX_SKIPS: u32 = 4_096;
 
 pub(crate) struct GroupCommit {
-    /// How many appends the next batch waits for, and for how long.
+    /// How many records the next batch waits for, and for how long.
     expected: usize,
     wait: Duration,
     /// When the current wait ends. `None` if no batch is waiting.
@@ -38,18 +38,18 @@ impl Default for GroupCommit {
 }
 
 impl GroupCommit {
-    /// Notes that a batch was answered: how many appends it had, how long its sync took, and how many are queued now.
+    /// Notes that a batch was answered: how many records it had, how long its sync took, and how many are queued now.
     pub(crate) fn record(&mut self, answered: usize, sync: Duration, queued: usize) {
         self.expected = answered + queued;
         self.wait = (sync / 2).clamp(MIN_WAIT, MAX_WAIT);
         self.until = None;
     }
 
-    /// How long the next batch, which has `queued` appends now, must still wait. `None` means that it is written now.
+    /// How long the next batch, which has `queued` records now, must still wait. `None` means that it is written now.
     pub(crate) fn left(&mut self, queued: usize, now: Instant) -> Option<Duration> {
         if queued >= self.expected {
             if self.until.is_some() {
-                // The expected appends arrived during the wait.
+                // The expected records arrived during the wait.
                 self.next_skips = FIRST_SKIPS;
             }
             self.end();
@@ -71,7 +71,7 @@ impl GroupCommit {
         Some(left)
     }
 
-    /// Whether a batch is waiting and has fewer appends than expected.
+    /// Whether a batch is waiting and has fewer records than expected.
     pub(crate) const fn waits_for_more(&self, queued: usize) -> bool {
         self.until.is_some() && queued < self.expected
     }

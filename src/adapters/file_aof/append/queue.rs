@@ -248,7 +248,7 @@ impl State {
         }
         let mut left = sync_due;
         if self.has_work() {
-            let queued = self.pending.appends();
+            let queued = self.pending.records.count();
             match self.group_commit.left(queued, now).filter(|_| self.takes_more()) {
                 None => return Next::Do(Task::Write(self.take())),
                 waits => left = waits,
@@ -335,7 +335,8 @@ impl State {
 
     /// Whether something is queued that the thread should write now.
     pub(crate) fn has_work_for_thread(&self) -> bool {
-        let waits = self.takes_more() && self.group_commit.waits_for_more(self.pending.appends());
+        let waits =
+            self.takes_more() && self.group_commit.waits_for_more(self.pending.records.count());
         self.has_work() && !waits
     }
 
@@ -346,7 +347,7 @@ impl State {
 
     /// Notes that a batch was synced and is about to be answered.
     pub(crate) fn record_synced(&mut self, batch: &Batch, took: Duration) {
-        self.group_commit.record(batch.appends(), took, self.pending.appends());
+        self.group_commit.record(batch.records.count(), took, self.pending.records.count());
     }
 
     /// Whether the log is closed and everything is written.

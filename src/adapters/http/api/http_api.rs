@@ -7,7 +7,6 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, Request as RequestOf, Response};
 use bytes::Bytes;
 use hyper::body::Body as HttpBody;
@@ -15,8 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tower::ServiceExt;
 
-use crate::adapters::clients::access::AuthorizedClient;
-use crate::adapters::clients::admission::{BodyMemory, RequestSlots};
+use crate::adapters::clients::admission::{BodyMemory, RequestSlot, RequestSlots, ReservedMemory};
 use crate::adapters::clients::errors::{ApiError, Code};
 use crate::adapters::clients::metrics::{ClientCall, Metrics, Outcome};
 use crate::adapters::clients::slow_log::RequestDetails;
@@ -29,12 +27,15 @@ use crate::adapters::http::request::body;
 use crate::adapters::http::request::body::{HeldBody, SharedBody};
 use crate::adapters::http::request::guard::{Guard, RequiredAccess};
 use crate::adapters::http::request::identity::{Ids, RequestIdentity};
-use crate::domain::{Forgotten, TraceContext};
+use crate::domain::Forgotten;
 use crate::ports::{ClientApi, Verdict};
 
 use super::data_request::DataCall;
 
 type Result = std::result::Result<(Outcome, Response<ResponseBody>), ApiError>;
+
+/// What a request holds while it is carried out.
+type Admission<'a> = (RequestSlot<'a>, Option<ReservedMemory<'a>>);
 
 /// The state that all calls share.
 pub(crate) struct HttpApi {
@@ -96,24 +97,16 @@ impl HttpApi {
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
     {
         let (started, mut found) = (Instant::now(), RequestDetails::default());
-        let (head, mut body) = request.into_parts();
-        let mut identity = RequestIdentity::of(&head.headers);
-        let result = match self.guard.authorize(Some(access), &head.headers) {
-            Ok(client) => {
-                match self.read(call.is_raw, (&head.headers, &mut body), &mut found.body).await {
-                    // `_room` holds the memory of the body until the request is answered.
-                    Ok((bytes, _room)) => {
-                        let asking = (&client, identity.trace());
-                        self.with_slot(self.work((call, &head), asking, bytes, &mut found)).await
-                    }
-                    Err(refusal) => Err(refusal),
-                }
-            }
-            Err(refusal) => Err(refusal),
+        let mut identity = RequestIdentity::of(request.headers());
+        let result = async {
+            // `_admission` holds a slot and the memory of the body until the request is answered.
+            let (request, _admission) = self.admit((call, access), request, &mut found).await?;
+            let trace = identity.trace();
+            let (answer, response) = request.carry_out(&*self.api, call.is_raw, trace).await?;
+            found.wait_times = answer.wait_times;
+            Ok((outcome(answer.verdict), response))
         };
-        if let Err(ApiError { code, .. }) = &result {
-            body::linger((&head.headers, body), Some(*code), self.options.body_read_timeout());
-        }
+        let result = result.await;
         let (outcome, took, mut response) = self.finish(call.kind.into(), started, result);
         let is_slow =
             self.options.initial().slow_log_threshold.is_some_and(|threshold| took > threshold);
@@ -139,21 +132,32 @@ impl HttpApi {
         response
     }
 
-    async fn work(
+    /// Reads and checks a call on data. Its head and body are freed after that, so they do not stay in memory while
+    /// the request waits.
+    async fn admit<B>(
         &self,
-        (call, head): (DataCall, &Parts),
-        (client, trace): (&AuthorizedClient, Option<TraceContext>),
-        bytes: Bytes,
+        (call, access): (DataCall, RequiredAccess),
+        request: RequestOf<B>,
         found: &mut RequestDetails,
-    ) -> Result {
-        let request = DataRequest::parse((call, head), &bytes)?;
-        // The value has been copied, so the frame does not have to stay in memory during the quorum.
-        drop(bytes);
-        let key = found.key.insert(request.key().clone());
-        client.check_key(key)?;
-        let (answer, response) = request.carry_out(&*self.api, call.is_raw, trace).await?;
-        found.wait_times = answer.wait_times;
-        Ok((outcome(answer.verdict), response))
+    ) -> std::result::Result<(DataRequest, Admission<'_>), ApiError>
+    where
+        B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
+    {
+        let (head, mut body) = request.into_parts();
+        let read = match self.guard.authorize(Some(access), &head.headers) {
+            Ok(client) => {
+                let read = self.read(call.is_raw, (&head.headers, &mut body), &mut found.body);
+                read.await.map(|held| (client, held))
+            }
+            Err(refusal) => Err(refusal),
+        };
+        let (client, (bytes, room)) = read.inspect_err(|ApiError { code, .. }| {
+            body::linger((&head.headers, body), Some(*code), self.options.body_read_timeout());
+        })?;
+        let slot = self.working().take()?;
+        let request = DataRequest::parse((call, &head), &bytes)?;
+        client.check_key(found.key.insert(request.key().clone()))?;
+        Ok((request, (slot, room)))
     }
 
     /// Runs `work` if there is a free slot, and counts the result.

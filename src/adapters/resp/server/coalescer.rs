@@ -17,9 +17,9 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::adapters::resp::commands::batch::Batch;
 use crate::adapters::resp::commands::joint::JointProgram;
-use crate::adapters::yield_to_ready_tasks::yield_to_ready_tasks;
 use crate::ports::{
     ClientApi, ClientError, Program, ProgramAnswer, RequestOptions, Verdict, WaitTimes,
+    yield_to_ready_tasks,
 };
 
 /// A program is not longer, unless a single connection has sent more.

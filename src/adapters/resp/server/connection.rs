@@ -20,8 +20,7 @@ use crate::adapters::resp::commands::command::{Command, Flags};
 use crate::adapters::resp::commands::context::check_arity;
 use crate::adapters::resp::protocol::parser::{Argument, Limits, Parser};
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::adapters::yield_to_ready_tasks::yield_to_ready_tasks;
-use crate::ports::ChangeWaiter;
+use crate::ports::{ChangeWaiter, yield_to_ready_tasks};
 
 use super::client_stream::ClientStream;
 use super::session::{Flow, ReplyMode, SENT_BYTES, Session};

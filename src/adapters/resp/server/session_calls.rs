@@ -99,7 +99,7 @@ impl Session {
                 self.reply.ok();
             }
             SessionCall::SlowLog => self.slow_log(a)?,
-            SessionCall::Subscribe => self.subscribe(a),
+            SessionCall::Subscribe => self.subscribe(a)?,
             SessionCall::Unsubscribe => self.unsubscribe(a),
             SessionCall::Unwatch => {
                 self.watched.clear();

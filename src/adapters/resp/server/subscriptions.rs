@@ -13,9 +13,15 @@ use crate::adapters::resp::protocol::reply::CommandError;
 use super::session::{SENT_BYTES, Session};
 use super::session_calls::unknown_subcommand;
 
+/// The maximum number of channels and patterns of a client, and the maximum length of each, in bytes.
+const MAX_SUBSCRIPTIONS: usize = 65_536;
+const MAX_NAME_BYTES: usize = 1_024;
+
 impl Session {
-    pub(super) fn subscribe(&mut self, a: &[&[u8]]) {
+    /// Subscribes to all of these channels or patterns. After an error, it has subscribed to none.
+    pub(super) fn subscribe(&mut self, a: &[&[u8]]) -> Result<(), CommandError> {
         let is_pattern = is(a[0], "psubscribe");
+        self.check_subscriptions(&a[1..], is_pattern)?;
         for name in &a[1..] {
             let name = Bytes::copy_from_slice(name);
             let (subscribers, to) = (&self.services.shared.subscribers, self.inbox.0.clone());
@@ -27,6 +33,23 @@ impl Session {
                 Some(&name),
             );
         }
+        Ok(())
+    }
+
+    fn check_subscriptions(&self, names: &[&[u8]], is_pattern: bool) -> Result<(), CommandError> {
+        if names.iter().any(|name| name.len() > MAX_NAME_BYTES) {
+            return Err(format!(
+                "ERR a channel or pattern can have at most {MAX_NAME_BYTES} bytes"
+            )
+            .into());
+        }
+        let held = if is_pattern { &self.patterns } else { &self.channels };
+        let new = names.iter().filter(|name| !held.contains(**name)).count();
+        if self.channels.len() + self.patterns.len() + new > MAX_SUBSCRIPTIONS {
+            let limit = format!("a connection can have at most {MAX_SUBSCRIPTIONS} subscriptions");
+            return Err(format!("ERR {limit}; use patterns, or another connection").into());
+        }
+        Ok(())
     }
 
     pub(super) fn unsubscribe(&mut self, a: &[&[u8]]) {
