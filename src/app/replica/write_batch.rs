@@ -1,11 +1,12 @@
 //! `WriteBatch`: writes of clients that go to the log together.
 //!
 //! Each append to the log costs a system call. So a write waits until all other ready requests have run, and shares that
-//! call with them. A single write does not wait, since nobody is before it. The batch runs in a task of its own, so it
-//! does not depend on any client. `docs/performance.md` has the figures.
+//! call with them. On an idle node, it does not wait. The batch runs in a task of its own, so it does not depend on
+//! any client. `docs/performance.md` has the figures.
 
 use std::sync::Arc;
 
+use futures_util::future::join;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -20,19 +21,29 @@ use super::replica::Replica;
 /// Larger writes go to the log by themselves, because copying them costs more than the system call.
 const MAX_WRITE_BYTES: usize = 2 * 1_024;
 
-/// More writes would save little, and would count towards `max_in_flight` while they wait.
+/// How many writes may wait for the other ready requests. More would save little, and they count towards
+/// `max_in_flight` meanwhile.
 pub(crate) const MAX_BATCH_WRITES: usize = 128;
 
 /// The result of a write, and when it was known.
 type TimedResult = (Result<WriteReply, ApplyError>, Instant);
 
-/// The writes of the next batch.
+type Writes = Vec<(KeyedEntry, oneshot::Sender<TimedResult>)>;
+
+/// The next batch.
 #[derive(Default)]
-pub(super) struct WriteBatch(Mutex<Vec<(KeyedEntry, oneshot::Sender<TimedResult>)>>);
+pub(super) struct WriteBatch(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    writes: Writes,
+    /// The number of writes that have joined since the last task ran. Some may have been applied already.
+    joined: usize,
+}
 
 impl Replica {
-    /// Merges a write of a client in, together with those of all other requests that are ready. This also happens if
-    /// the future is never polled.
+    /// Merges a write of a client in, together with those of all other requests that are ready. The write is applied
+    /// even if the future is never polled.
     ///
     /// # Errors
     /// Returns the write if it does not fit into the batch. Removals never do: of two clients that remove a key at the
@@ -46,29 +57,44 @@ impl Replica {
             return Err(write);
         }
         let mut batch = self.batch.0.lock();
-        if batch.len() >= MAX_BATCH_WRITES {
+        if batch.joined >= MAX_BATCH_WRITES {
             return Err(write);
         }
         // From the first write on, so that a correction of the clock waits for all that were stamped before it.
-        let change = batch.is_empty().then(|| Change::begin(&self.in_flight));
+        let change = (batch.joined == 0).then(|| Change::begin(&self.in_flight));
         let (reply, result) = oneshot::channel();
-        batch.push((write, reply));
+        batch.writes.push((write, reply));
+        batch.joined += 1;
         drop(batch);
         if let Some(change) = change {
             let replica = Arc::clone(self);
             tasks.spawn(async move {
                 yield_to_ready_tasks().await;
-                replica.apply_batch().await;
+                let batch = std::mem::take(&mut *replica.batch.0.lock());
+                replica.apply_batch(batch.writes).await;
                 drop(change);
             });
         }
-        // The task has panicked, perhaps after the append.
+        // If the task panics, the log may have the write.
         let lost = |_| (Err(LogError::Failed("a write panicked".into()).into()), Instant::now());
         Ok(async move { result.await.unwrap_or_else(lost) })
     }
 
-    async fn apply_batch(&self) {
-        let batch = std::mem::take(&mut *self.batch.0.lock());
+    /// Merges a write of a client in at once, but after those that wait in the batch. If it overtook a write of its key,
+    /// that one would be written again, and a value that was just removed would come back. Not cancel safe.
+    pub(crate) async fn apply_unbatched(
+        &self,
+        write: KeyedEntry,
+    ) -> Result<WriteReply, ApplyError> {
+        let earlier = std::mem::take(&mut self.batch.0.lock().writes);
+        if earlier.is_empty() {
+            return self.apply_one(write, Origin::Client).await;
+        }
+        // Boxed, so that the future of the usual case stays small.
+        Box::pin(join(self.apply_batch(earlier), self.apply_one(write, Origin::Client))).await.1
+    }
+
+    async fn apply_batch(&self, batch: Writes) {
         let (writes, replies): (_, Vec<_>) = batch.into_iter().unzip();
         let results = self.apply(writes, Origin::Client).await;
         let now = Instant::now();
@@ -89,7 +115,7 @@ mod tests {
     use super::*;
     use crate::app::fixture::{Fixture, TestNode, key, text};
     use crate::domain::Value;
-    use crate::ports::{Answer, ClientError, LogRecord, RequestOptions, Verdict};
+    use crate::ports::{Answer, ClientError, LogRecord, RequestOptions, Verdict, WriteCondition};
 
     const MILLI: Duration = Duration::from_millis(1);
 
@@ -138,14 +164,38 @@ mod tests {
         let (client, large) = (node.client(), Value::new("x".repeat(MAX_WRITE_BYTES)));
         let large = client.add(key("large"), large, RequestOptions::default());
         assert!(large.now_or_never().is_some());
-        for number in 0..=MAX_BATCH_WRITES {
+        for number in 0..MAX_BATCH_WRITES + 2 {
             let is_answered = add(&node, number, "1").now_or_never().is_some();
-            assert_eq!(is_answered, number == MAX_BATCH_WRITES);
+            assert_eq!(is_answered, number >= MAX_BATCH_WRITES);
         }
-        // The clients of the batch are gone.
-        node.node.finish().await;
-        assert_eq!(*appends.lock(), [1, 1, MAX_BATCH_WRITES]);
-        assert!(node.held("0").is_some());
+        assert_eq!(*appends.lock(), [1, MAX_BATCH_WRITES, 1, 1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_removal_does_not_overtake_a_write_that_waits() {
+        let (node, appends) = batching(Fixture::with_peers([]), Ok(()));
+        let client = node.client();
+        let removal = client.remove(key("0"), RequestOptions::default());
+        let (added, removed) = join(add(&node, 0, "1"), removal).await;
+        assert_eq!(
+            (added.unwrap().verdict, text(&removed.unwrap())),
+            (Verdict::Success, Some("v"))
+        );
+        assert!(node.held("0").unwrap().is_tombstone());
+        assert_eq!(*appends.lock(), [1, 1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn conditional_writes_share_an_append_too_and_as_few_of_them_wait() {
+        let (node, appends) = batching(Fixture::with_peers([]), Ok(()));
+        let (client, condition) = (node.client(), Some(WriteCondition::Absent));
+        let options = RequestOptions { condition, ..RequestOptions::default() };
+        let add = |number: usize| client.add(key(&number.to_string()), Value::new("v"), options);
+        assert!(join_all((0..10).map(add)).await.iter().all(Result::is_ok));
+        let mut more: Vec<_> = (10..MAX_BATCH_WRITES + 12).map(add).collect();
+        let is_pending = more.iter_mut().map(|call| call.now_or_never().is_none());
+        assert_eq!(is_pending.filter(|is_pending| *is_pending).count(), MAX_BATCH_WRITES);
+        assert_eq!(*appends.lock(), [10, MAX_BATCH_WRITES + 1, 1]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,12 +1,14 @@
 //! Runs the calls that are queued at the home node, and appends their writes to the log together.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::poll;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::Instant;
 
+use crate::app::replica::write_batch::MAX_BATCH_WRITES;
 use crate::domain::{Content, Key, KeyType, KeyedEntry, Timestamp, Value};
 use crate::ports::{
     ApplyError, ClientError, ExpiryCondition, HomeAction, HomeCall, LogError, Refusal, Transaction,
@@ -50,25 +52,18 @@ impl HomeCalls {
         answered: oneshot::Receiver<TurnResult>,
     ) -> Option<TurnResult> {
         let deadline = waiting.deadline;
-        // The adapter of programs batches them itself.
-        let waits_for_more = self.writer.batch_writes && matches!(waiting.work, Work::Action(..));
-        match self.turns.put(waiting) {
-            Ok(None) => {}
-            Ok(Some(holder)) if waits_for_more => {
-                let work = Box::pin(Arc::clone(self).carry_out_waiting(holder));
-                self.tasks.spawn(async move {
-                    yield_to_ready_tasks().await;
-                    work.await;
-                });
+        // The Redis adapter already batches programs.
+        let may_wait = self.writer.batch_writes && matches!(waiting.work, Work::Action(..));
+        if let Err(overloaded) = self.turns.put(waiting) {
+            return Some(Err(overloaded));
+        }
+        let is_batched = may_wait && self.join_batch();
+        if !is_batched && let Some(holder) = self.turns.claim() {
+            let mut work = Box::pin(Arc::clone(self).carry_out_waiting(holder));
+            // If the log does not wait for the disk, this is all.
+            if poll!(&mut work).is_pending() {
+                self.tasks.spawn(work);
             }
-            Ok(Some(holder)) => {
-                let mut work = Box::pin(Arc::clone(self).carry_out_waiting(holder));
-                // If the log does not wait for the disk, this is all.
-                if poll!(&mut work).is_pending() {
-                    self.tasks.spawn(work);
-                }
-            }
-            Err(overloaded) => return Some(Err(overloaded)),
         }
         let mut answered = answered;
         match answered.try_recv() {
@@ -80,6 +75,23 @@ impl HomeCalls {
         }
     }
 
+    /// Has a task carry out the calls that wait, after all other ready requests have run. So they share an append to the
+    /// log. Returns `false` if too many wait for that already.
+    fn join_batch(self: &Arc<Self>) -> bool {
+        let before = self.turns.batched.fetch_add(1, Ordering::SeqCst);
+        if before == 0 {
+            let this = Arc::clone(self);
+            self.tasks.spawn(async move {
+                yield_to_ready_tasks().await;
+                this.turns.batched.store(0, Ordering::SeqCst);
+                if let Some(holder) = this.turns.claim() {
+                    Box::pin(this.carry_out_waiting(holder)).await;
+                }
+            });
+        }
+        before < MAX_BATCH_WRITES
+    }
+
     async fn carry_out_waiting(self: Arc<Self>, mut holder: TurnHolder) {
         for turn in 1_u32.. {
             let mut calls = holder.next();
@@ -87,7 +99,7 @@ impl HomeCalls {
                 return;
             }
             if turn.is_multiple_of(8) {
-                // The client whose task this is does not wait for ever for those who come later.
+                // If this is the task of a client, it does not wait for ever for those who come later.
                 tokio::task::yield_now().await;
             }
             let now = Instant::now();

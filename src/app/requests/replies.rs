@@ -7,7 +7,6 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use crate::domain::{KeyedEntry, NodeId};
-use crate::ports::Origin;
 
 use super::attempt::{Failure, ReplicaReply};
 use super::write::Writer;
@@ -53,7 +52,7 @@ impl Replies {
             Ok(applied) => applied.map(move |(result, at)| reply(result, Some(at))).boxed(),
             Err(write) => {
                 let replica = Arc::clone(replica);
-                async move { reply(replica.apply_one(write, Origin::Client).await, None) }.boxed()
+                async move { reply(replica.apply_unbatched(write).await, None) }.boxed()
             }
         };
         self.others.extend(self.own.replace(own));
@@ -78,7 +77,7 @@ impl Replies {
     /// The next reply; `None` when none is pending. Cancel safe.
     ///
     /// `needs_other` means that nothing can be decided before another node replies. Then the end of a batch does not
-    /// wake the request, which would cost half of what the batch saves.
+    /// wake the request. Waking it would cost half of what the batch saves.
     pub(crate) async fn next(&mut self, needs_other: bool) -> Option<ReplicaReply> {
         std::future::poll_fn(|context| {
             // Sends the write to the others first, because the disk may block this thread

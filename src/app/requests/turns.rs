@@ -4,6 +4,7 @@
 //! does not limit how many there are.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -36,7 +37,11 @@ pub(crate) struct Waiting {
 }
 
 #[derive(Default)]
-pub(crate) struct Turns(Mutex<State>);
+pub(crate) struct Turns {
+    state: Mutex<State>,
+    /// The number of calls that have asked to wait for the other ready requests, since these last ran.
+    pub(super) batched: AtomicUsize,
+}
 
 #[derive(Default)]
 struct State {
@@ -46,21 +51,23 @@ struct State {
 }
 
 impl Turns {
-    /// Adds a call. Returns the duty to carry out the calls that wait, unless somebody else has it.
+    /// Adds a call. Then the caller must see to it that somebody [claims](Self::claim) the calls.
     ///
     /// # Errors
     /// [`ClientError::Overloaded`] when too many wait.
-    pub(crate) fn put(
-        self: &Arc<Self>,
-        waiting: Waiting,
-    ) -> Result<Option<TurnHolder>, ClientError> {
-        let mut state = self.0.lock();
+    pub(crate) fn put(&self, waiting: Waiting) -> Result<(), ClientError> {
+        let mut state = self.state.lock();
         if state.waiting.len() >= MAX_WAITING {
             return Err(ClientError::Overloaded("too many calls wait for their turn"));
         }
         state.waiting.push(waiting);
-        let is_first = !std::mem::replace(&mut state.is_busy, true);
-        Ok(is_first.then(|| TurnHolder(Some(Arc::clone(self)))))
+        Ok(())
+    }
+
+    /// The duty to carry out the calls that wait, unless somebody else has it.
+    pub(crate) fn claim(self: &Arc<Self>) -> Option<TurnHolder> {
+        let is_first = !std::mem::replace(&mut self.state.lock().is_busy, true);
+        is_first.then(|| TurnHolder(Some(Arc::clone(self))))
     }
 }
 
@@ -71,7 +78,7 @@ impl TurnHolder {
     /// The calls that wait. If there are none, somebody else will carry out the next ones.
     pub(crate) fn next(&mut self) -> Vec<Waiting> {
         let Some(turns) = &self.0 else { return Vec::new() };
-        let mut state = turns.0.lock();
+        let mut state = turns.state.lock();
         let waiting = std::mem::take(&mut state.waiting);
         if waiting.is_empty() {
             state.is_busy = false;
@@ -86,7 +93,7 @@ impl Drop for TurnHolder {
     /// If a call panics, the others are not left waiting.
     fn drop(&mut self) {
         if let Some(turns) = &self.0 {
-            *turns.0.lock() = State::default();
+            *turns.state.lock() = State::default();
         }
     }
 }

@@ -93,8 +93,8 @@ pub struct NodeSettings {
     pub max_absence: Duration,
     /// Calls of peers that take longer than this are logged; `None` logs none.
     pub slow_log_threshold: Option<Duration>,
-    /// Whether the writes of all ready requests go to the log together. This saves time if one thread serves clients.
-    /// With several, a batch would wake an idle thread.
+    /// Whether small writes that are ready at the same time go to the log together. This saves time if one thread serves
+    /// clients. With several, a batch would wake an idle thread.
     pub batch_writes: bool,
     /// The random seed for intervals and orders.
     pub random_seed: u64,

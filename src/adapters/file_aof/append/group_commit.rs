@@ -3,7 +3,8 @@
 //! Clients that were answered together send their next writes together, a moment later. If a sync starts before these
 //! arrive, it is one more than needed, and the late ones wait for two. So the thread waits until there are as many
 //! records as the last batch answered, plus those that were queued by then. It waits only for a short time. If the
-//! records do not come, it does not wait again for a while.
+//! records do not come, it does not wait again for a while. Records are counted, not appends, because one append may
+//! hold the writes of many clients.
 //!
 //! `PostgreSQL` has a similar delay with `commit_delay` and `commit_siblings`. This one needs no settings, since it
 //! follows what clients do.
