@@ -348,7 +348,8 @@ class Run:
                 for call in ("add", "get"):
                     for name, server in (("floor", bare), ("node", node)):
                         works[name, call] = Work(f"{name}, {call}, {size} bytes", server, call, keys, size)
-                in_turn(list(works.values()), max(2, self.arguments.rounds // 2))
+                # This size varies the most from slice to slice, with the state of the page cache.
+                in_turn(list(works.values()), self.arguments.rounds if size == 64 << 10 else max(2, self.arguments.rounds // 2))
                 for call in ("add", "get"):
                     # The bodies are the same, so bytes per CPU second are as requests per CPU second.
                     self.row(f"bytes per CPU second, {call} of {size} bytes", works["floor", call].ratio(works["node", call]))

@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::LazyLock;
 
-use triomphe::ThinArc;
+use triomphe::{Arc, ThinArc};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Score, Timestamp};
@@ -58,6 +58,24 @@ impl Value {
     /// A value with a copy of this text.
     pub fn new(text: impl AsRef<str>) -> Self {
         Self::build(ValueKind::Text as u8, text.as_ref().as_bytes(), None)
+    }
+
+    /// The same for text that is still in its message. `quoted` is an opening quote and the text. This copies the text
+    /// once instead of twice, because the form takes the place of the quote.
+    pub fn after_quote(quoted: &str) -> Self {
+        if !quoted.starts_with('"') {
+            return Self::new(quoted);
+        }
+        let mut held = ThinArc::from_header_and_slice((), quoted.as_bytes());
+        held.with_arc_mut(|held| {
+            // Nobody shares it yet.
+            if let Some(held) = Arc::get_mut(held)
+                && let [form, ..] = held.slice_mut()
+            {
+                *form = ValueKind::Text as u8;
+            }
+        });
+        Self(held)
     }
 
     /// A value with a copy of these bytes, whatever they are.
@@ -303,6 +321,14 @@ impl fmt::Debug for Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_quote_before_a_text_is_no_part_of_the_value() {
+        for text in ["", "a", "\"ä"] {
+            assert_eq!(Value::after_quote(&format!("\"{text}")), Value::new(text));
+        }
+        assert_eq!(Value::after_quote("ä"), Value::new("ä"));
+    }
 
     #[test]
     fn debug_output_does_not_show_the_text() {

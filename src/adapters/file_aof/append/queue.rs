@@ -19,6 +19,10 @@ use super::rotation::{OpenSegment, Rotation, SEGMENT_BYTES, SegmentStart};
 /// How often the thread of the writer [checks the disk](super::disk_check).
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// With `everysec`, this much data is synced at once, not after a second. The sync at the end of a segment holds up all
+/// writes, and would otherwise have hundreds of megabytes to write.
+pub(crate) const SYNC_AFTER_BYTES: usize = 24 << 20;
+
 /// Larger buffers are not reused for the next batch.
 const KEPT_BUFFER_BYTES: usize = 4 << 20;
 
@@ -91,6 +95,8 @@ pub(crate) struct State {
     pub(crate) valid_bytes: u64,
     /// When the oldest unsynced data was written. Data that a running sync covers does not count.
     pub(crate) unsynced_since: Option<Instant>,
+    /// With `everysec`: the length of that data.
+    pub(crate) unsynced_bytes: usize,
     /// When the oldest data was written that the running sync covers.
     syncing_since: Option<Instant>,
     /// Callers that wait for the next sync, and those that wait for the running one.
@@ -129,6 +135,7 @@ impl State {
             reserve,
             valid_bytes: position.valid_bytes,
             unsynced_since: None,
+            unsynced_bytes: 0,
             syncing_since: None,
             awaiting_next_sync: Vec::new(),
             awaiting_running_sync: Vec::new(),
@@ -199,9 +206,9 @@ impl State {
         pending
     }
 
-    /// Whether callers wait for the next sync.
-    pub(crate) const fn sync_is_awaited(&self) -> bool {
-        !self.awaiting_next_sync.is_empty()
+    /// Whether callers wait for the next sync, or much data does.
+    pub(crate) const fn sync_is_urgent(&self) -> bool {
+        !self.awaiting_next_sync.is_empty() || self.unsynced_bytes >= SYNC_AFTER_BYTES
     }
 
     /// Empties the queue. Returns the callers to notify.
@@ -264,6 +271,7 @@ impl State {
     /// Begins a sync of everything written so far. Returns whether there is anything to sync.
     pub(crate) fn begin_sync(&mut self) -> bool {
         self.syncing_since = self.unsynced_since.take();
+        self.unsynced_bytes = 0;
         self.awaiting_running_sync.append(&mut self.awaiting_next_sync);
         self.syncing_since.is_some()
     }
@@ -289,7 +297,7 @@ impl State {
         self.valid_bytes = begun.position.valid_bytes;
         self.reserve = begun.reserve;
         self.rotate_at = SEGMENT_BYTES;
-        self.unsynced_since = None;
+        (self.unsynced_since, self.unsynced_bytes) = (None, 0);
         std::mem::take(&mut self.awaiting_next_sync)
     }
 
@@ -306,7 +314,7 @@ impl State {
 
     /// Whether the thread has something to do other than writing.
     pub(crate) fn has_other_work(&self) -> bool {
-        self.sync_is_awaited() || self.rotation_needs_thread() || self.is_over()
+        self.sync_is_urgent() || self.rotation_needs_thread() || self.is_over()
     }
 
     /// Whether a rotation needs the thread now.
@@ -410,9 +418,9 @@ mod tests {
         state.begin_sync();
         let mut second = state.put_back_until_synced(Box::default());
         tell(state.end_sync(), &Ok(()));
-        assert!(told(&mut first) && !told(&mut second) && state.sync_is_awaited());
+        assert!(told(&mut first) && !told(&mut second) && state.sync_is_urgent());
         tell(state.enter(begun(2)), &Ok(()));
-        assert!(told(&mut second) && !state.sync_is_awaited());
+        assert!(told(&mut second) && !state.sync_is_urgent());
         let mut third = state.put_back_until_synced(Box::default());
         state.begin_sync();
         let mut fourth = state.put_back_until_synced(Box::default());

@@ -157,7 +157,7 @@ impl Shared {
         loop {
             let since =
                 state.unsynced_since.filter(|_| self.schedule.policy == FsyncPolicy::EverySec);
-            let every = if state.sync_is_awaited() { Duration::ZERO } else { self.schedule.every };
+            let every = if state.sync_is_urgent() { Duration::ZERO } else { self.schedule.every };
             let left = since.map(|since| (since + every).saturating_duration_since(Instant::now()));
             let wait = match state.next(left) {
                 Next::Do(task) => return task,
@@ -271,6 +271,9 @@ impl Shared {
         state.record_written(batch);
         if self.schedule.policy != FsyncPolicy::Always {
             state.unsynced_since.get_or_insert(began);
+        }
+        if self.schedule.policy == FsyncPolicy::EverySec {
+            state.unsynced_bytes += batch.records.bytes();
         }
         state.note_time(written.saturating_duration_since(began));
         self.bytes.store(state.valid_bytes, Ordering::Relaxed);

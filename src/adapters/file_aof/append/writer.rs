@@ -249,7 +249,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::adapters::file_aof::append::queue::SLOW_WRITE;
+    use crate::adapters::file_aof::append::queue::{SLOW_WRITE, SYNC_AFTER_BYTES};
     use crate::adapters::file_aof::append::rotation::{OpenSegment, Position};
     use crate::adapters::file_aof::files::disk::Disk;
     use crate::adapters::file_aof::files::files::CreateError;
@@ -432,6 +432,28 @@ mod tests {
             let stats = log.writer.stats();
             assert_eq!(stats.appended, 10);
             assert_eq!(stats.syncs.count(), if policy == FsyncPolicy::Always { 10 } else { 1 });
+        }
+    }
+
+    #[test]
+    fn with_everysec_much_data_does_not_wait_for_the_second_to_end() {
+        let version = Version::new(Timestamp::ZERO, NodeId::new(1));
+        let entry = Entry::live(version, Value::binary(&vec![0; SYNC_AFTER_BYTES / 256]));
+        let large = [LogRecord::Write(KeyedEntry::new(Key::new("k").unwrap(), entry))];
+        for policy in [FsyncPolicy::EverySec, FsyncPolicy::Never] {
+            let disk = Arc::new(Mutex::new(Faulty::default()));
+            let (writer, _work) = writer(Box::new(disk), policy, 1 << 20);
+            for _ in 0..256 {
+                assert!(!writer.shared.state().sync_is_urgent());
+                // On a busy machine, a write can be slow. Then the next one would be left to the thread.
+                writer.shared.state().slow_until = None;
+                writer.shared.state().unsynced_since = None;
+                writer.try_append(&large).unwrap();
+            }
+            let mut state = writer.shared.state();
+            assert_eq!(state.has_other_work(), policy == FsyncPolicy::EverySec);
+            state.begin_sync();
+            assert!(!state.sync_is_urgent());
         }
     }
 

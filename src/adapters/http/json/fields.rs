@@ -89,7 +89,7 @@ fn parse_around_value(body: &[u8]) -> Option<Write> {
     }
     let options = fields.options().ok()?;
     let key = cell(&fields.key, fields.member.as_ref()).ok()?;
-    Some(Write { key, value: Value::new(cut.text), options, is_plain: true })
+    Some(Write { key, value: Value::after_quote(cut.quoted), options, is_plain: true })
 }
 
 /// The parsed body of `/expire`.

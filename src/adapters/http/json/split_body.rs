@@ -13,8 +13,8 @@ pub(crate) struct SplitBody<'a> {
     around: Vec<u8>,
     /// The position of the text in it.
     at: usize,
-    /// The text between the quotes. It has no escape sequences.
-    pub(crate) text: &'a str,
+    /// The opening quote and the text. It has no escape sequences.
+    pub(crate) quoted: &'a str,
 }
 
 impl<'a> SplitBody<'a> {
@@ -31,8 +31,8 @@ impl<'a> SplitBody<'a> {
             let (end, is_escaped) = end_of(body, begin)?;
             if !is_escaped && end - begin >= LONG_TEXT_BYTES {
                 let (before, after) = (body.get(..begin)?, body.get(end..)?);
-                let text = std::str::from_utf8(body.get(begin..end)?).ok()?;
-                return Some(Self { around: [before, after].concat(), at: begin, text });
+                let quoted = std::str::from_utf8(body.get(begin - 1..end)?).ok()?;
+                return Some(Self { around: [before, after].concat(), at: begin, quoted });
             }
             at = end + 1;
         }
@@ -76,7 +76,7 @@ mod tests {
         let (text, escaped) = (long("ä"), long(r#"\""#));
         let body = format!(r#"{{"a\"b":"{escaped}","" : "c","value":"{text}","d":"{text}"}}"#);
         let cut = SplitBody::of(body.as_bytes()).unwrap();
-        assert_eq!(cut.text, text);
+        assert_eq!(cut.quoted.strip_prefix('"'), Some(text.as_str()));
         let around = format!(r#"{{"a\"b":"{escaped}","" : "c","value":"","d":"{text}"}}"#);
         assert_eq!(std::str::from_utf8(cut.around()), Ok(around.as_str()));
     }
