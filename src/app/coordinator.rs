@@ -330,7 +330,7 @@ impl Coordinator {
         Ok(deadline)
     }
 
-    /// Has a conditional write carried out at the home node. Boxed, so that the futures of plain writes stay small.
+    /// Sends a conditional write to the home node. Boxed, so that the futures of plain writes stay small.
     async fn ask_home(
         &self,
         work: Work,
@@ -391,8 +391,7 @@ impl Coordinator {
 mod tests {
     use super::*;
     use crate::app::fixture::{Fixture, TestNode, announced, key, live, member};
-    use crate::domain::MemoryLimit;
-    use crate::domain::{Entry, KeyedEntry, Phase};
+    use crate::domain::{Entry, KeyedEntry, MemoryLimit, Phase};
 
     /// A node whose memory limit is exactly what these values take under keys of one letter.
     fn node_for(values: &[usize]) -> TestNode {

@@ -70,7 +70,7 @@ impl WriteQuorum {
         }
     }
 
-    /// Whether the write stays pending whatever any one replica answers next.
+    /// Whether the write is still pending after the next answer, both if that is an acknowledgement and if it is not.
     pub fn needs_two_answers(&self) -> bool {
         let (achieved, outstanding) = (self.achieved(), self.outstanding());
         !self.required.is_met_by(achieved + 1)

@@ -20,7 +20,7 @@ pub(crate) struct InFlightChanges {
     waiting: Mutex<()>,
 }
 
-/// A change in flight, until dropped. `T` points to the changes.
+/// A change in flight, until dropped. `T` is a reference, or an `Arc` if the change moves into a task.
 #[derive(Debug)]
 pub(crate) struct Change<T: Deref<Target = InFlightChanges>> {
     in_flight: T,

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn conditional_writes_share_an_append_too_and_as_few_of_them_wait() {
+    async fn conditional_writes_share_an_append_in_a_bounded_batch() {
         let (node, appends) = batching(Fixture::with_peers([]), Ok(()));
         let (client, condition) = (node.client(), Some(WriteCondition::Absent));
         let options = RequestOptions { condition, ..RequestOptions::default() };
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_waits_for_the_changes_in_flight_waits_for_the_batch() {
+    async fn a_batch_counts_as_a_change_in_flight() {
         let (node, _) = batching(Fixture::with_peers([]), Ok(()));
         assert!(add(&node, 0, "1").now_or_never().is_none());
         node.node.replica().settled().await;

@@ -38,7 +38,7 @@ pub(crate) struct ReplicaReply {
     pub(crate) attempt: u8,
     pub(crate) node: NodeId,
     pub(crate) result: Result<WriteReply, Failure>,
-    /// When it arrived, if that may be earlier than it is looked at.
+    /// For a batched write: when the batch ended. The request may see the reply later.
     pub(crate) arrived: Option<Instant>,
 }
 

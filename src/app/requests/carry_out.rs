@@ -75,8 +75,8 @@ impl HomeCalls {
         }
     }
 
-    /// Has a task carry out the calls that wait, after all other ready requests have run. So they share an append to the
-    /// log. Returns `false` if too many wait for that already.
+    /// Leaves the waiting calls to a task that runs after all other ready requests, so that they share an append to the
+    /// log. Returns `false` if the batch is full.
     fn join_batch(self: &Arc<Self>) -> bool {
         let before = self.turns.batched.fetch_add(1, Ordering::SeqCst);
         if before == 0 {
@@ -99,7 +99,7 @@ impl HomeCalls {
                 return;
             }
             if turn.is_multiple_of(8) {
-                // If this is the task of a client, it does not wait for ever for those who come later.
+                // This may run in a client's task. Later calls must not delay its answer for ever.
                 tokio::task::yield_now().await;
             }
             let now = Instant::now();

@@ -39,7 +39,7 @@ pub(crate) struct Waiting {
 #[derive(Default)]
 pub(crate) struct Turns {
     state: Mutex<State>,
-    /// The number of calls that have asked to wait for the other ready requests, since these last ran.
+    /// The number of calls that have tried to join the next batch.
     pub(super) batched: AtomicUsize,
 }
 
@@ -51,7 +51,7 @@ struct State {
 }
 
 impl Turns {
-    /// Adds a call. Then the caller must see to it that somebody [claims](Self::claim) the calls.
+    /// Adds a call. The caller must then call [`claim`](Self::claim), or leave that to a task.
     ///
     /// # Errors
     /// [`ClientError::Overloaded`] when too many wait.

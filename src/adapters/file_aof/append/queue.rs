@@ -206,7 +206,7 @@ impl State {
         pending
     }
 
-    /// Whether callers wait for the next sync, or much data does.
+    /// Whether the next sync must begin now: callers wait for it, or much data is unsynced.
     pub(crate) const fn sync_is_urgent(&self) -> bool {
         !self.awaiting_next_sync.is_empty() || self.unsynced_bytes >= SYNC_AFTER_BYTES
     }
