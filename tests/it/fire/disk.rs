@@ -105,6 +105,10 @@ impl Disk {
     fn mount_again_after(&self, change: impl FnOnce()) {
         let root = self.root.display().to_string();
         eventually("the disk is unmounted", PATIENCE, || run("umount", &[&root]));
+        // A mount namespace that was made meanwhile has a copy of the mount, which keeps the dead file system alive. The
+        // next mount would get that one again. Removing the directory ends all copies (see mount_namespaces(7)).
+        std::fs::remove_dir(&self.root).unwrap();
+        std::fs::create_dir(&self.root).unwrap();
         change();
         attach(&self.image, &self.root).unwrap();
     }
@@ -176,4 +180,23 @@ fn what_was_not_synced_is_gone_when_the_power_is_cut() {
         let left = std::fs::read_to_string(&unsynced);
         assert!(left.as_ref().map_or(true, |text| text != "unsynced"), "{how:?}: {left:?}");
     }
+}
+
+/// Other tests make mount namespaces at any time.
+#[test]
+fn the_power_comes_back_although_another_namespace_has_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = Disk::mount(dir.path()) else { return };
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-c", "echo ready; cat"]);
+    let mut other = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    if BufReader::new(other.stdout.take().unwrap()).lines().next().is_none() {
+        eprintln!("SKIPPED: no mount namespace can be made here");
+    }
+    disk.switch().cut(Cut::Hard);
+    disk.power_on();
+    let written = std::fs::write(disk.root.join("later"), "later");
+    // This closes its input, so it ends.
+    other.wait().unwrap();
+    written.unwrap();
 }
