@@ -101,6 +101,24 @@ fn each_start_of_a_process_has_its_own_shares() {
     }
 }
 
+/// A removal can cover the old share and spare the new one. So the new one must not take over what the old one counted.
+#[test]
+fn a_new_share_does_not_absorb_an_older_one() {
+    let mut nodes = [Node::new(1), Node::new(2)];
+    let before_restart = increment(&mut nodes[0], 1, 0);
+    nodes[1].receive(before_restart, SECOND);
+    nodes[0].restart();
+    // The first node hears of this only in the end.
+    write(&mut nodes[1], 2, key(), None);
+    increment(&mut nodes[0], 3, 1);
+    increment(&mut nodes[0], 4, 2);
+    counts(&nodes[0], 4, &[0, 1, 2]);
+    assert!(sync(&mut nodes, &[0, 1], 5 * SECOND));
+    for node in &nodes {
+        counts(node, 5, &[1, 2]);
+    }
+}
+
 #[test]
 fn a_restart_brings_no_forgotten_life_back() {
     let mut node = Node::new(1);
