@@ -25,8 +25,11 @@ const KEPT_NS: u64 = 15_000_000_000;
 /// How often expired keys are looked for.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// How many keys are freed before other tasks can run.
-const CHUNK_KEYS: usize = 1_000;
+/// How many keys are taken from the queue at once.
+const TAKEN_KEYS: usize = 1_000;
+
+/// How many keys are freed before other tasks can run. A request that arrives meanwhile waits for them.
+const CHUNK_KEYS: usize = 32;
 
 /// Shorter queues are not cleaned.
 const MIN_CLEANED_KEYS: usize = 100_000;
@@ -103,9 +106,7 @@ impl Replica {
             }
             // Until the clock has been compared with those of other nodes, it may be far ahead.
             if self.hlc.time().reading().settled_for.is_some() {
-                while self.free_some() {
-                    tokio::task::yield_now().await;
-                }
+                while self.free_some().await {}
             }
         }
     }
@@ -124,35 +125,40 @@ impl Replica {
         len
     }
 
-    /// Frees the values of some keys, and reports those that have just expired. Returns whether there may be more.
-    fn free_some(&self) -> bool {
-        let now = self.hlc.now();
-        let through = Timestamp::from_nanos(now.as_nanos().saturating_sub(KEPT_NS));
-        let mut due = self.expiries.queue.lock().take(now, CHUNK_KEYS);
-        let is_full = due.len() == CHUNK_KEYS;
+    /// Frees the values of some keys. Returns whether there may be more.
+    async fn free_some(&self) -> bool {
+        let mut due = self.expiries.queue.lock().take(self.hlc.now(), TAKEN_KEYS);
+        let is_full = due.len() == TAKEN_KEYS;
         // Each part that arrives late queues its key.
         due.sort_unstable();
         due.dedup_by(|next, first| next.0 == first.0);
-        for (key, queued_for) in due {
-            let Some(until) = self.store().read(&key).until() else { continue };
-            let has_expired = until <= now;
-            // Later, the key is only here to be freed.
-            if has_expired && queued_for <= until {
-                self.feed.note(&key);
+        for chunk in due.chunks(CHUNK_KEYS) {
+            // For each chunk, because the clock may have been corrected meanwhile.
+            let now = self.hlc.now();
+            for (key, queued_for) in chunk {
+                self.free_or_queue_again(key, *queued_for, now);
             }
-            if self.store().change(&key, &KeyChange::Free { through }) {
-                self.expiries.freed.fetch_add(1, Ordering::Relaxed);
-                continue;
-            }
-            if until <= through {
-                // There is nothing left to free.
-                continue;
-            }
-            // Either it was extended, or its value is still kept.
-            let next = if has_expired { until.plus_nanos(KEPT_NS) } else { until };
-            self.expiries.queue.lock().push(key, next);
+            tokio::task::yield_now().await;
         }
         is_full
+    }
+
+    /// Frees the values of a key whose turn has come, and reports it if it has just expired.
+    fn free_or_queue_again(&self, key: &Key, queued_for: Timestamp, now: Timestamp) {
+        let Some(until) = self.store().read(key).until() else { return };
+        let has_expired = until <= now;
+        // Later, the key is only here to be freed.
+        if has_expired && queued_for <= until {
+            self.feed.note(key);
+        }
+        let through = Timestamp::from_nanos(now.as_nanos().saturating_sub(KEPT_NS));
+        if self.store().change(key, &KeyChange::Free { through }) {
+            self.expiries.freed.fetch_add(1, Ordering::Relaxed);
+        } else if until > through {
+            // Either it was extended, or its value is still kept.
+            let next = if has_expired { until.plus_nanos(KEPT_NS) } else { until };
+            self.expiries.queue.lock().push(key.clone(), next);
+        }
     }
 
     /// Notes which values were freed too early, because the clock was ahead until now. Other members may still have
