@@ -123,6 +123,11 @@ pub struct Config {
 }
 
 impl Config {
+    /// Whether one thread serves all requests. Then those that are ready together share their system calls.
+    pub const fn has_one_worker(&self) -> bool {
+        self.worker_threads.get() == 1
+    }
+
     /// Reads all settings. The rules between them are checked later.
     pub(super) fn read(figment: &Figment, config_file: Option<PathBuf>) -> Result<Self, Mistake> {
         let from = Reader(figment);

@@ -2,7 +2,6 @@
 //!
 //! The list of these settings is in `adapters/config/changes.rs` and, for users, in `docs/configuration.md`.
 
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,6 +60,6 @@ pub(crate) fn http_options(config: &Config) -> ClientOptions {
         slow_log_threshold: config.slow_log_threshold,
         drain: DRAIN_TIMEOUT,
         console: config.console,
-        batch_responses: config.worker_threads == NonZeroUsize::MIN,
+        batch_responses: config.has_one_worker(),
     }
 }

@@ -392,7 +392,7 @@ fn settings(config: &Config, addresses: &Addresses, random_seed: u64) -> NodeSet
         tombstone_grace: config.tombstone_grace,
         max_absence: config.max_absence,
         random_seed,
-        batch_writes: config.worker_threads.get() == 1,
+        batch_writes: config.has_one_worker(),
         ..NodeSettings::new(&config.cluster_name, &addresses.grpc_addr, &addresses.http_addr)
     }
 }

@@ -1,7 +1,6 @@
 //! Runs the calls that are queued at the home node, and appends their writes to the log together.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use futures_util::poll;
 use tokio::sync::oneshot;
@@ -57,7 +56,7 @@ impl HomeCalls {
         if let Err(overloaded) = self.turns.put(waiting) {
             return Some(Err(overloaded));
         }
-        let is_batched = may_wait && self.join_batch();
+        let is_batched = may_wait && self.leave_to_batch();
         if !is_batched && let Some(holder) = self.turns.claim() {
             let mut work = Box::pin(Arc::clone(self).carry_out_waiting(holder));
             // If the log does not wait for the disk, this is all.
@@ -77,13 +76,13 @@ impl HomeCalls {
 
     /// Leaves the waiting calls to a task that runs after all other ready requests, so that they share an append to the
     /// log. Returns `false` if the batch is full.
-    fn join_batch(self: &Arc<Self>) -> bool {
-        let before = self.turns.batched.fetch_add(1, Ordering::SeqCst);
+    fn leave_to_batch(self: &Arc<Self>) -> bool {
+        let before = self.turns.join_batch();
         if before == 0 {
             let this = Arc::clone(self);
             self.tasks.spawn(async move {
                 yield_to_ready_tasks().await;
-                this.turns.batched.store(0, Ordering::SeqCst);
+                this.turns.close_batch();
                 if let Some(holder) = this.turns.claim() {
                     Box::pin(this.carry_out_waiting(holder)).await;
                 }

@@ -6,10 +6,11 @@ use std::task::{Context, Poll, Waker};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
+use crate::app::replica::replica::Replica;
+use crate::app::runtime::tasks::Tasks;
 use crate::domain::{KeyedEntry, NodeId};
 
 use super::attempt::{Failure, ReplicaReply};
-use super::write::Writer;
 
 /// The pending replies.
 #[derive(Default)]
@@ -31,13 +32,14 @@ impl Replies {
         self.others.push(Box::pin(reply));
     }
 
-    /// Applies a new attempt on this node, and waits for its reply.
+    /// Applies a new attempt on this node, and waits for its reply. With `batch_tasks`, the write may join a batch, which
+    /// runs as one of these tasks.
     pub(crate) fn apply_here(
         &mut self,
-        writer: &Writer,
+        replica: &Arc<Replica>,
+        batch_tasks: Option<&Tasks>,
         write: KeyedEntry,
-        attempt: u8,
-        node: NodeId,
+        (attempt, node): (u8, NodeId),
     ) {
         let reply = move |result: Result<_, _>, arrived| ReplicaReply {
             attempt,
@@ -45,8 +47,10 @@ impl Replies {
             result: result.map_err(Failure::Here),
             arrived,
         };
-        let Writer { replica, tasks, batch_writes, .. } = writer;
-        let batched = if *batch_writes { replica.apply_batched(write, tasks) } else { Err(write) };
+        let batched = match batch_tasks {
+            Some(tasks) => replica.apply_batched(write, tasks),
+            None => Err(write),
+        };
         self.own_is_batched = batched.is_ok();
         let own = match batched {
             Ok(applied) => applied.map(move |(result, at)| reply(result, Some(at))).boxed(),

@@ -4,7 +4,7 @@
 //! does not limit how many there are.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -40,7 +40,7 @@ pub(crate) struct Waiting {
 pub(crate) struct Turns {
     state: Mutex<State>,
     /// The number of calls that have tried to join the next batch.
-    pub(super) batched: AtomicUsize,
+    batched: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -62,6 +62,16 @@ impl Turns {
         }
         state.waiting.push(waiting);
         Ok(())
+    }
+
+    /// Counts a call for the next batch. Returns how many came before it.
+    pub(crate) fn join_batch(&self) -> usize {
+        self.batched.fetch_add(1, Ordering::SeqCst)
+    }
+
+    /// Later calls belong to another batch.
+    pub(crate) fn close_batch(&self) {
+        self.batched.store(0, Ordering::SeqCst);
     }
 
     /// The duty to carry out the calls that wait, unless somebody else has it.

@@ -162,7 +162,8 @@ impl RunningWrite {
             self.queue_hints();
             return;
         }
-        self.replies.apply_here(&self.writer, keyed, attempt, me);
+        let batch_tasks = self.writer.batch_writes.then_some(&self.writer.tasks);
+        self.replies.apply_here(&self.writer.replica, batch_tasks, keyed, (attempt, me));
     }
 
     /// If a member holds something newer to which this write yields: the key or member, and that node.
