@@ -100,6 +100,9 @@ pub struct Call {
     /// Carry it out even if the receiver may lack data, because all others may, too.
     #[prost(bool, tag = "13")]
     pub last_resort: bool,
+    /// When it was sent, by the node clock. The timeout counts from then. Absent: from its arrival.
+    #[prost(fixed64, optional, tag = "14")]
+    pub sent: ::core::option::Option<u64>,
     #[prost(oneof = "call::Action", tags = "8, 9, 10, 11, 12")]
     pub action: ::core::option::Option<call::Action>,
 }

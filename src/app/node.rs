@@ -214,6 +214,7 @@ impl Node {
             programs: OnceLock::new(),
             tasks: tasks.clone(),
             turns: Arc::default(),
+            late_call_lines: Mutex::default(),
         });
         let coordinator = Arc::new(Coordinator {
             live,

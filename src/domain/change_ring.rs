@@ -7,10 +7,25 @@ use std::collections::VecDeque;
 
 use super::Key;
 
+/// A key or a member that has changed.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ChangedKey {
+    /// The key or the member.
+    pub key: Key,
+    /// Whether members of the key may have gone or come back without changes of their own.
+    pub affects_members: bool,
+}
+
+impl From<Key> for ChangedKey {
+    fn from(key: Key) -> Self {
+        Self { key, affects_members: false }
+    }
+}
+
 /// The changes of one process, with a number each.
 #[derive(Debug, Default)]
 pub struct ChangeRing {
-    keys: VecDeque<Key>,
+    keys: VecDeque<ChangedKey>,
     /// The number of the oldest change that is left.
     first: u64,
     bytes: usize,
@@ -21,13 +36,13 @@ impl ChangeRing {
     const MAX_BYTES: usize = 16 << 20;
 
     /// Adds a change. The oldest ones may go.
-    pub fn push(&mut self, key: Key) {
-        self.bytes += Self::cost(&key);
-        self.keys.push_back(key);
+    pub fn push(&mut self, changed: ChangedKey) {
+        self.bytes += Self::cost(&changed.key);
+        self.keys.push_back(changed);
         while self.bytes > Self::MAX_BYTES
             && let Some(oldest) = self.keys.pop_front()
         {
-            self.bytes -= Self::cost(&oldest);
+            self.bytes -= Self::cost(&oldest.key);
             self.first += 1;
         }
     }
@@ -39,15 +54,19 @@ impl ChangeRing {
 
     /// The keys of at most `limit` changes from this number on, each once, and the number after them. `None` if some
     /// are gone, or the number is not one of this ring.
-    pub fn since(&self, number: u64, limit: usize) -> Option<(Vec<Key>, u64)> {
+    pub fn since(&self, number: u64, limit: usize) -> Option<(Vec<ChangedKey>, u64)> {
         if number < self.first || number > self.end() {
             return None;
         }
         let skipped = usize::try_from(number - self.first).unwrap_or(usize::MAX);
-        let mut keys: Vec<Key> = self.keys.iter().skip(skipped).take(limit).cloned().collect();
+        let mut keys: Vec<_> = self.keys.iter().skip(skipped).take(limit).cloned().collect();
         let next = number + keys.len() as u64;
         keys.sort_unstable();
-        keys.dedup();
+        keys.dedup_by(|next, kept| {
+            let is_same = next.key == kept.key;
+            kept.affects_members |= is_same && next.affects_members;
+            is_same
+        });
         Some((keys, next))
     }
 
@@ -63,7 +82,7 @@ mod tests {
 
     #[test]
     fn changes_are_told_in_parts_each_key_once_and_not_if_some_are_gone() {
-        let key = |name: &str| Key::new(name).unwrap();
+        let key = |name: &str| ChangedKey::from(Key::new(name).unwrap());
         let mut ring = ChangeRing::default();
         assert_eq!(ring.since(0, 9), Some((Vec::new(), 0)));
         for name in ["b", "a", "b", "c"] {
@@ -80,5 +99,15 @@ mod tests {
         assert!(ring.bytes <= ChangeRing::MAX_BYTES && ring.keys.len() > 10_000);
         assert_eq!(ring.since(4, 1), None);
         assert!(ring.since(20_000, 9).is_some());
+    }
+
+    #[test]
+    fn a_change_that_affects_members_is_not_hidden_by_another() {
+        let changed = |affects_members| ChangedKey { key: Key::new("k").unwrap(), affects_members };
+        let mut ring = ChangeRing::default();
+        for affects_members in [false, true, false] {
+            ring.push(changed(affects_members));
+        }
+        assert_eq!(ring.since(0, 3), Some((vec![changed(true)], 3)));
     }
 }

@@ -103,6 +103,11 @@ impl HybridClock {
         Ok(())
     }
 
+    /// How far ahead a version may be, in nanoseconds.
+    pub const fn max_drift_ns(&self) -> u64 {
+        self.max_drift_ns
+    }
+
     /// The latest timestamp issued or seen.
     pub const fn last(&self) -> Timestamp {
         self.last

@@ -108,6 +108,14 @@ impl Life {
         self.until.filter(|until| *until <= now).or(self.after)
     }
 
+    /// Whether this follows the life `before` without a gap, so that the same parts are alive. A lifetime can name the
+    /// horizon as the end of an earlier life although there was none (see [`KeyState::life_before`](super::KeyState::life_before)).
+    pub fn continues(&self, before: Self, (now, horizon): (Timestamp, Timestamp)) -> bool {
+        let is_same_life =
+            self.after == before.after || self.after.max(before.after) <= Some(horizon);
+        is_same_life && before.until.is_none_or(|until| now < until)
+    }
+
     /// Whether this is not from an earlier life.
     fn is_later(&self, time: Timestamp) -> bool {
         self.after.is_none_or(|after| time >= after)

@@ -3,6 +3,8 @@
 //! In a healthy cluster, all nodes know the same one, so such calls follow each other, whichever nodes the clients use. If
 //! it cannot be reached, the next one takes its place. On each side of a network partition there is one.
 
+use std::time::Duration;
+
 use super::{Liveness, MemberView, NodeId, Phase};
 
 /// The nodes to ask, in order: the joined members by their ids, first those that are known to be alive. Members that are
@@ -15,6 +17,15 @@ pub fn home_nodes(view: &MemberView) -> Vec<NodeId> {
         others.chain(me).filter(|(liveness, _)| *liveness != Liveness::Down).collect();
     nodes.sort_by_key(|(liveness, id)| (*liveness != Liveness::Alive, *id));
     nodes.into_iter().map(|(_, id)| id).collect()
+}
+
+/// How long the home node may still begin a call that was sent `age` ago, by the clocks of the two nodes.
+///
+/// After the `timeout`, the client goes on, maybe with another home node. If a home node that was paused carried the call out
+/// then, it would overwrite what the client has written since. Clocks can differ by `max_drift`, so a call counts as late only
+/// after twice that time, however short its timeout is.
+pub fn time_left(timeout: Duration, age: Duration, max_drift: Duration) -> Duration {
+    timeout.max(max_drift.saturating_mul(2)).saturating_sub(age).min(timeout)
 }
 
 #[cfg(test)]
@@ -41,5 +52,22 @@ mod tests {
         assert_eq!(home_nodes(&known), [1, 3, 5, 0].map(NodeId::new));
         known.enter(Phase::Joining);
         assert_eq!(home_nodes(&known), [3, 5, 0].map(NodeId::new));
+    }
+
+    #[test]
+    fn a_call_has_what_is_left_of_its_timeout() {
+        let ms = Duration::from_millis;
+        for (timeout, age, left) in [
+            (2_000, 0, 2_000),
+            (2_000, 1_500, 500),
+            (2_000, 2_000, 0),
+            (2_000, 9_000, 0),
+            // The clock of the home node may be ahead by that much.
+            (100, 500, 100),
+            (100, 950, 50),
+            (100, 1_000, 0),
+        ] {
+            assert_eq!(time_left(ms(timeout), ms(age), ms(500)), ms(left), "{timeout} {age}");
+        }
     }
 }

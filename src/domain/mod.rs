@@ -45,7 +45,7 @@ mod write_quorum;
 mod writing;
 
 pub use access::{Access, InvalidAccess, Role};
-pub use change_ring::ChangeRing;
+pub use change_ring::{ChangeRing, ChangedKey};
 pub use clock::{ClockDrift, HybridClock, RESERVATION_NS, ReservationNeeded};
 pub use clock_discipline::{
     ClockDiscipline, ClockReading, ClockRound, ClockSample, Correction, exclude_joining_members,
@@ -64,7 +64,7 @@ pub use expiry_queue::ExpiryQueue;
 pub use forget_member::{CannotForget, Forgotten};
 pub use found::{Found, KeyType, Life, ReadTarget};
 pub use hints::HintQueue;
-pub use home::home_nodes;
+pub use home::{home_nodes, time_left};
 pub use horizon::{Evidence, LATE_NS, MatchingComparison, Proposal, counted, is_proposer};
 pub use key::{InvalidKey, Key, MAX_KEY_BYTES, MAX_MEMBER_BYTES, MAX_STORED_KEY_BYTES, ShareId};
 pub use key_state::{KeyChange, KeyState};

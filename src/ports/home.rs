@@ -22,6 +22,8 @@ pub struct HomeCall {
     pub seen: SeenEntries,
     /// How long it may take.
     pub timeout: Duration,
+    /// When it was sent, if the sender has compared its clock with others. The timeout counts from then.
+    pub sent: Option<Timestamp>,
     /// Whether all nodes that could do it may lack data. Otherwise, such a node leaves the call to the next one.
     pub is_last_resort: bool,
 }

@@ -108,6 +108,8 @@ pub struct ProgramAnswer {
     pub reply: Bytes,
     /// Whether enough replicas hold what it has written.
     pub verdict: Verdict,
+    /// The key or member that it wrote last, if that is known.
+    pub last_written: Option<Key>,
     /// How long it waited, and for what.
     pub wait_times: WaitTimes,
 }

@@ -66,6 +66,7 @@ pub(super) fn call_to_wire(call: &HomeCall) -> wire::Call {
             QuorumSpec::Count(count) => count.get(),
         },
         timeout_ms: milliseconds(call.timeout),
+        sent: call.sent.map(Timestamp::as_nanos),
         last_resort: call.is_last_resort,
         action: Some(action),
     }
@@ -115,6 +116,7 @@ pub(super) fn call_from_wire(call: wire::Call) -> Result<HomeCall, Malformed> {
             others: Timestamp::from_nanos(call.seen_shares),
         },
         timeout: Duration::from_millis(call.timeout_ms),
+        sent: call.sent.map(Timestamp::from_nanos),
         is_last_resort: call.last_resort,
     })
 }
@@ -215,6 +217,7 @@ mod tests {
                     quorum,
                     seen: SeenEntries { own: at(1), lifetime: at(2), member: at(3), others: at(4) },
                     timeout: Duration::from_millis(5),
+                    sent: Some(at(6)),
                 };
                 assert_eq!(call_from_wire(call_to_wire(&call)), Ok(call));
             }

@@ -121,6 +121,11 @@ impl DurableHybridClock {
         self.clock.lock().check(latest, seen)
     }
 
+    /// How far the clocks of members may be apart.
+    pub(crate) fn max_drift(&self) -> Duration {
+        Duration::from_nanos(self.clock.lock().max_drift_ns())
+    }
+
     /// A time that this much later has come, and that is later than everything seen.
     pub(crate) fn time_after(&self, time: Duration) -> Timestamp {
         let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);

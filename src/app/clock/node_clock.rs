@@ -44,6 +44,11 @@ impl NodeClock {
         }
     }
 
+    /// The time, once the first round of comparisons with other clocks is over. Until then, it may be far off.
+    pub(crate) fn settled_now(&self) -> Option<Timestamp> {
+        (self.settled_at.load(Ordering::Relaxed) > 0).then(|| self.now())
+    }
+
     /// The clock has been compared with others. From now on, it has a vote.
     pub(crate) fn settle(&self) {
         let now = nanos(self.uptime()).max(1);

@@ -26,7 +26,7 @@ impl Replica {
         self.log.append(&versions.iter().map(record).collect::<Vec<_>>()).await?;
         for (key, version) in versions {
             self.store.change(key, &KeyChange::Expunge(*version));
-            self.feed.note(key);
+            self.feed.note(key, || true);
         }
         Ok(())
     }

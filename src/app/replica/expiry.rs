@@ -86,6 +86,11 @@ impl Replica {
         write.mark_lost_if_key_is_live(whole, self.hlc.now())
     }
 
+    /// Whether a lifetime that has arrived only changes when the key expires, and not which members it has.
+    pub(super) fn only_extends(&self, key: &Key, previous: &KeyState) -> bool {
+        self.store().read(key).life().continues(previous.life(), (self.hlc.now(), self.horizon()))
+    }
+
     /// Notes when a key expires, after an entry of it has arrived.
     pub(super) fn note_expiry(&self, key: &Key, previous: &KeyState, is_freed: bool) {
         let now = self.hlc.now();
@@ -105,7 +110,7 @@ impl Replica {
                 clean_len = self.clean_queue().await;
             }
             // Until the clock has been compared with those of other nodes, it may be far ahead.
-            if self.hlc.time().reading().settled_for.is_some() {
+            if self.hlc.time().settled_now().is_some() {
                 while self.free_some().await {}
             }
         }
@@ -149,7 +154,7 @@ impl Replica {
         let has_expired = until <= now;
         // Later, the key is only here to be freed.
         if has_expired && queued_for <= until {
-            self.feed.note(key);
+            self.feed.note(key, || true);
         }
         let through = Timestamp::from_nanos(now.as_nanos().saturating_sub(KEPT_NS));
         if self.store().change(key, &KeyChange::Free { through }) {

@@ -18,8 +18,8 @@ use crate::app::runtime::lifecycle::Lifecycle;
 use crate::app::runtime::store_scans::StoreScans;
 use crate::app::watching::feed::ChangeFeed;
 use crate::domain::{
-    Arrival, BucketSet, Cursor, Entry, Key, KeyPage, KeyState, KeyedEntry, NodeId, ReadTarget,
-    Timestamp,
+    Arrival, BucketSet, Cursor, Entry, Key, KeyPage, KeyState, KeyedEntry, NodeId, Part,
+    ReadTarget, Timestamp,
 };
 use crate::ports::{
     ApplyError, LogError, LogRecord, Merged, OpLog, Origin, Replayed, Store, WriteReply,
@@ -361,7 +361,7 @@ impl Replica {
                 if origin == Origin::Sync {
                     self.entries_synced.fetch_add(1, Ordering::Relaxed);
                 }
-                self.feed.note(&key);
+                self.feed.note(&key, || part == Part::Own || !self.only_extends(&key, &previous));
                 if expires || previous.lifetime.is_some() {
                     self.note_expiry(&key, &previous, is_freed);
                 }

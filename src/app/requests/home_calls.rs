@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -21,10 +22,12 @@ use crate::app::membership::members::Members;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::tasks::Tasks;
-use crate::domain::{Key, NodeId, QuorumSpec, TraceContext, Value, home_nodes};
+use crate::domain::{
+    Key, LogRateLimiter, NodeId, QuorumSpec, TraceContext, Value, home_nodes, time_left,
+};
 use crate::ports::{
-    Answer, ClientError, HomeAction, HomeAnswer, HomeCall, Origin, Peer, PeerCall, PeerError,
-    PeerTransport, Programs, Refusal, SeenEntries, Verdict, WaitTimes,
+    Answer, ClientError, Clock, HomeAction, HomeAnswer, HomeCall, Origin, Peer, PeerCall,
+    PeerError, PeerTransport, Programs, Refusal, SeenEntries, Verdict, WaitTimes,
 };
 
 use super::carry_out::Turn;
@@ -50,6 +53,7 @@ pub(crate) struct HomeCalls {
     pub(crate) programs: OnceLock<Arc<dyn Programs>>,
     pub(crate) tasks: Tasks,
     pub(crate) turns: Arc<Turns>,
+    pub(crate) late_call_lines: Mutex<LogRateLimiter>,
 }
 
 /// What came of asking one node to carry out a call.
@@ -155,7 +159,8 @@ impl HomeCalls {
             }
             Work::Again(_) => return None,
         };
-        Some(HomeCall { key, action, quorum, seen, timeout, is_last_resort: false })
+        let sent = self.hlc.time().settled_now();
+        Some(HomeCall { key, action, quorum, seen, timeout, sent, is_last_resort: false })
     }
 
     /// Merges in what the home node has written, because the client may read here next. If the log hangs, the client need
@@ -173,6 +178,27 @@ impl HomeCalls {
         tokio::time::timeout_at(deadline, is_applied).await.ok();
     }
 
+    /// When a call of another node must be done. `None` if it has arrived too late.
+    fn deadline_of(&self, call: &HomeCall, from: Option<NodeId>) -> Option<Instant> {
+        let times = self.hlc.time().settled_now().zip(call.sent);
+        let age = Duration::from_nanos(times.map_or(0, |(now, sent)| now.nanos_after(sent)));
+        let left = time_left(call.timeout, age, self.hlc.max_drift());
+        if !left.is_zero() {
+            return Some(Instant::now() + left);
+        }
+        if let Some(suppressed) = self.late_call_lines.lock().try_acquire(self.hlc.time().uptime())
+        {
+            let peer = from.map(tracing::field::display);
+            tracing::warn!(
+                peer,
+                ?age,
+                suppressed,
+                "forwarded write dropped: it arrived after its timeout, or a clock is wrong"
+            );
+        }
+        None
+    }
+
     /// Carries out a call of another node.
     pub(crate) async fn carry_out_for(
         self: &Arc<Self>,
@@ -180,7 +206,10 @@ impl HomeCalls {
         from: Option<NodeId>,
         trace: Option<TraceContext>,
     ) -> HomeResult {
-        let deadline = Instant::now() + call.timeout;
+        let Some(deadline) = self.deadline_of(&call, from) else {
+            // Not a refusal: if a wrong clock is the reason, the sender must not turn to a second home node.
+            return Ok(unknown());
+        };
         let is_for_any = matches!(call.action, HomeAction::Deliver(_));
         if self.replica.is_behind() && !call.is_last_resort && !is_for_any {
             return Err(ClientError::NotReady("it may lack data".into()));

@@ -35,6 +35,7 @@ impl HomeCalls {
                 quorum: QuorumSpec::ONE,
                 seen: SeenEntries::default(),
                 timeout: PUBLISH_TIMEOUT,
+                sent: None,
             };
             async move {
                 let calling = self.transport.call(&peer, call, PUBLISH_TIMEOUT.into());

@@ -28,7 +28,8 @@ impl HomeCalls {
             let quorum = quorum.unwrap_or(limits.write_quorum);
             let done = self.ask(Work::Program(program), quorum, deadline, trace).await?;
             let Answer { verdict, wait_times, .. } = done.answer;
-            return Ok(ProgramAnswer { reply: done.reply, verdict, wait_times });
+            let last_written = done.written.last().map(|write| write.key.cell());
+            return Ok(ProgramAnswer { reply: done.reply, verdict, last_written, wait_times });
         }
         if !self.hooks.has_no_veto_hooks() {
             for key in program.keys() {
@@ -46,7 +47,7 @@ impl HomeCalls {
                 self.hooks.after_read(&key, self.replica.key_type(&key).is_some());
             }
         }
-        Ok(ProgramAnswer { reply, verdict, wait_times: WaitTimes::default() })
+        Ok(ProgramAnswer { reply, verdict, last_written: None, wait_times: WaitTimes::default() })
     }
 
     /// Runs a program that only reads on what this node holds.

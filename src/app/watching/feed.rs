@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::domain::{ChangeRing, Key};
+use crate::domain::{ChangeRing, ChangedKey, Key};
 
 use super::waiting::{KeyWaiter, KeyWaiters};
 
@@ -30,11 +30,13 @@ impl ChangeFeed {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// A key or a part of it has changed. The change must be in the store.
-    pub(crate) fn note(&self, key: &Key) {
+    /// A key or a part of it has changed. The change must be in the store. `affects_members` is only called if
+    /// somebody watches (see [`ChangedKey`]).
+    pub(crate) fn note(&self, key: &Key, affects_members: impl FnOnce() -> bool) {
         self.waiters.note(key);
         if self.is_on() {
-            self.ring.lock().push(key.cell());
+            let affects_members = !key.is_part() && affects_members();
+            self.ring.lock().push(ChangedKey { key: key.cell(), affects_members });
             self.changed.notify_waiters();
         }
     }
@@ -46,7 +48,7 @@ impl ChangeFeed {
 
     /// The keys that changed from this number on, and the number after them (see [`ChangeRing::since`]). Waits until
     /// there is one. Cancel safe.
-    pub(crate) async fn since(&self, number: u64, limit: usize) -> Option<(Vec<Key>, u64)> {
+    pub(crate) async fn since(&self, number: u64, limit: usize) -> Option<(Vec<ChangedKey>, u64)> {
         loop {
             let changed = self.changed.notified();
             let (keys, next) = self.ring.lock().since(number, limit)?;

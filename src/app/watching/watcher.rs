@@ -11,7 +11,7 @@ use async_trait::async_trait;
 
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::lifecycle::Lifecycle;
-use crate::domain::{Cursor, Entry, Found, Key, KeyType, NodeId, ReadTarget};
+use crate::domain::{ChangedKey, Cursor, Entry, Found, Key, KeyType, NodeId, ReadTarget};
 use crate::ports::{Change, ChangeStream, Changes, Watch, WatchStart};
 
 /// The maximum number of changes, and of bytes in their values, that are sent together.
@@ -42,8 +42,8 @@ pub(crate) struct Watcher {
     /// Whether the client is still to be told that it knows everything.
     is_syncing: bool,
     /// Keys and members to be sent.
-    keys: VecDeque<Key>,
-    /// Keys that were listed. Their members come next.
+    keys: VecDeque<ChangedKey>,
+    /// Keys whose members come next.
     listed: VecDeque<ReadTarget>,
 }
 
@@ -103,7 +103,7 @@ impl Watcher {
         if let Some(target) = self.listed.pop_front() {
             let page = self.replica.view(&target);
             let members = page.members(self.replica.hlc.now());
-            self.keys.extend(members.into_iter().map(|(member, _)| member));
+            self.keys.extend(members.into_iter().map(|(member, _)| ChangedKey::from(member)));
             if let (ReadTarget::Members { key, limit, .. }, Some(_)) = (target, &page.through) {
                 self.listed.push_front(ReadTarget::Members { key, after: page.through, limit });
             }
@@ -112,17 +112,17 @@ impl Watcher {
             self.listing = page.next;
             for key in page.keys {
                 if self.replica.key_type(&key) == Some(KeyType::Value) {
-                    self.keys.push_back(key);
+                    self.keys.push_back(key.into());
                 } else {
-                    let limit = CHUNK_CHANGES;
-                    self.listed.push_back(ReadTarget::Members { key, after: None, limit });
+                    self.list_members(key);
                 }
             }
         } else if !self.is_syncing {
             let changed = self.replica.feed.since(self.next, CHUNK_CHANGES);
             match tokio::time::timeout(WAIT, changed).await {
                 Ok(Some((keys, next))) => {
-                    let matching = |key: &Key| key.as_bytes().starts_with(&self.prefix);
+                    let matching =
+                        |changed: &ChangedKey| changed.key.as_bytes().starts_with(&self.prefix);
                     self.keys.extend(keys.into_iter().filter(matching));
                     self.next = next;
                 }
@@ -132,16 +132,27 @@ impl Watcher {
         }
     }
 
-    /// What there is to tell about this key or member. `None` if it is a key that now has members, which are told one by
-    /// one.
-    fn change(&self, key: Key) -> Option<Change> {
+    fn list_members(&mut self, key: Key) {
+        self.listed.push_back(ReadTarget::Members { key, after: None, limit: CHUNK_CHANGES });
+    }
+
+    /// What there is to tell about this key or member. `None` if it is a key that has kept its members. If it may have
+    /// other ones now, the client is told that the key has gone, and then gets all of them.
+    fn change(&mut self, ChangedKey { key, affects_members }: ChangedKey) -> Option<Change> {
         let (state, now) = (self.replica.view(&key.clone().into()), self.replica.hlc.now());
         if let Some(Found { value, timestamp }) = state.found(&key, || now) {
             let expires = state.until().filter(|until| *until > now);
             return Some(Change::Added { key, value, timestamp, expires });
         }
-        if !key.is_part() && self.replica.key_type(&key).is_some() {
-            return None;
+        if self.replica.key_type(&key.whole()).is_some() {
+            if key.is_part() {
+                // Also if the member has expired: `expire` would make the client drop the whole key.
+                return Some(Change::Removed { key });
+            }
+            if !affects_members {
+                return None;
+            }
+            self.list_members(key.clone());
         }
         // The removal of a key ends its lifetime, that of a member does not.
         let is_removed = state.parts.get(&key).is_some_and(Entry::is_tombstone);

@@ -127,8 +127,9 @@ async fn call_home(transport: &dyn PeerTransport, peer: &Peer, replica: &FakeRep
     let calls = actions.into_iter().chain(expiries).zip(quorums.into_iter().cycle());
     for ((action, quorum), answer) in calls.zip(answers) {
         *replica.answer.lock().unwrap() = answer.clone().map_err(ClientError::Refused);
-        let timeout = Duration::from_secs(12);
-        let call = HomeCall { key: key("k"), action, quorum, seen, timeout, is_last_resort: true };
+        let (timeout, sent) = (Duration::from_secs(12), Some(at(13)));
+        let call =
+            HomeCall { key: key("k"), action, quorum, seen, timeout, sent, is_last_resort: true };
         assert_eq!(transport.call(peer, call, DEADLINE.into()).await, Ok(answer));
     }
 }

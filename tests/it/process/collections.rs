@@ -260,3 +260,26 @@ fn the_commands_change_show_and_move_maps_sets_and_counters() {
     };
     assert_eq!(sorted(&again), sorted(&exported));
 }
+
+#[test]
+fn an_import_does_not_bring_back_a_map_that_has_expired() {
+    let (node, setup) = (Setup::new().start_ready(), Setup::new());
+    let run = |args: &[&str]| {
+        let done = setup.run_command([args, &["--addr", &node.http().to_string()]].concat());
+        assert_eq!(done.code, Some(0), "{}", done.stderr);
+        done.stdout
+    };
+    run(&["add", "renewed", "old", "--member", "user"]);
+    run(&["expire", "renewed", "1h"]);
+    let exported = run(&["export"]).replace(r#""expires":"20"#, r#""expires":"19"#);
+    let by_hand = r#"{"key":"ended","member":"user","value":"old"}
+        {"key":"ended","expires":"2020-01-01T00:00:00Z"}"#;
+    fs::write(setup.dir().join("all.jsonl"), exported + by_hand).unwrap();
+    run(&["add", "renewed", "new", "--member", "user"]);
+    assert!(run(&["import", "all.jsonl"]).contains("2 lines skipped"));
+    eventually("the imported map has expired", PATIENCE, || {
+        let keys = run(&["keys"]);
+        is(keys == "renewed\n", keys)
+    });
+    assert_eq!(run(&["members", "renewed"]), "user\tnew\n");
+}

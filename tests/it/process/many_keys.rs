@@ -172,7 +172,7 @@ fn a_line_that_is_none_ends_an_import_with_its_number() {
     let imported = setup.run_command(["import", "good.jsonl", "--addr", &addr]);
     assert_eq!(imported.code, Some(0), "{}", imported.stderr);
     assert!(
-        imported.stdout.contains("1 keys imported") && imported.stdout.contains("1 keys skipped")
+        imported.stdout.contains("1 lines imported") && imported.stdout.contains("1 lines skipped")
     );
     assert!(node.client().get("a").json()["expires"].is_string());
     setup

@@ -239,6 +239,39 @@ fn when_the_home_node_dies_the_others_go_on_with_its_data() {
 }
 
 #[test]
+fn a_write_that_timed_out_does_not_overwrite_a_later_one() {
+    let mut nodes = ring::start(3, &REDIS);
+    nodes.sort_by_key(id);
+    let mut client = connect(&nodes[1]);
+    // This waits until the node has compared its clock with the others.
+    nodes[1].client().add("k", "first").succeeded();
+    client.call("RPUSH jobs first");
+    ring::wait_equal(&nodes);
+    nodes[0].hang();
+    client.send_bytes(b"SET k old\r\nLPOP jobs\r\n").unwrap();
+    (0..2).for_each(|_| client.read().unwrap().refused("NOREPLICAS"));
+    ring::wait_state(&nodes[1], &nodes[0], "down");
+    assert_eq!(client.call("SET k new"), Reply::text("OK"));
+    nodes[0].signal("CONT");
+    ring::wait_joined(&nodes);
+    nodes[0].wait_for_log(&["forwarded write dropped"]);
+    ring::wait_equal(&nodes);
+    assert_eq!(client.call("GET k"), Reply::text("new"));
+    assert_eq!(client.call("LLEN jobs"), Reply::Number(1));
+}
+
+#[test]
+fn wait_covers_keys_that_a_command_does_not_name() {
+    let nodes = ring::start(2, &REDIS);
+    let mut client = connect(&nodes[0]);
+    eval(&mut client, "redis.call('set', 'k', 'v')");
+    assert_eq!(client.call("WAIT 1 0"), Reply::Number(1));
+    let mut client = connect(&nodes[1]);
+    client.call("FLUSHALL");
+    assert_eq!(client.call("WAIT 1 0"), Reply::Number(1));
+}
+
+#[test]
 fn data_of_every_type_survives_a_kill() {
     let mut node = start();
     let mut client = connect(&node);
@@ -289,6 +322,18 @@ fn pushes_beside_an_inserted_element_overwrite_nothing() {
     }
     let expected = ["2", "1", "x", "b"].map(Reply::text).to_vec();
     assert_eq!(client.call("LRANGE l 0 -1"), Reply::List(expected));
+}
+
+#[test]
+fn a_push_beside_the_last_possible_position_overwrites_nothing() {
+    let node = start();
+    let last = serde_json::json!({
+        "key": "l", "member": { "base64": "//////////8=" }, "value": { "element": "last" },
+    });
+    node.client().call("POST", "/add", &last).succeeded();
+    let mut client = connect(&node);
+    client.call("RPUSH l next").refused("ERR the list has no position");
+    assert_eq!(client.call("LINDEX l 0"), Reply::text("last"));
 }
 
 #[test]
@@ -375,6 +420,67 @@ fn a_script_can_neither_escape_its_limits_nor_change_what_others_see() {
         ("local t = {} for w in ('one two'):gmatch('%a+') do t[#t + 1] = w end return t[2]", "two"),
         ("return tostring(('a.b'):find('.', 1, true))", "2"),
         ("return tostring(('abc'):find('c', -1))", "3"),
+    ] {
+        assert_eq!(eval(&mut client, script), Reply::text(expected), "{script}");
+    }
+}
+
+/// Lua counts neither the time nor the memory of these.
+#[test]
+fn libraries_and_results_of_scripts_are_bound_by_the_limits() {
+    let node = start();
+    let mut client = connect(&node);
+    let tree = "local t = {} for i = 1, 15 do t = {t, t, t, t, t, t} end";
+    let slow_text = "local text = ('do local function f(a) return ' .. ('a or '):rep(6e4) .. 'a end end '):rep(50)";
+    let copies = "local s, t = ('a'):rep(5e6), {} for i = 1, 7000 do t[i] = s end";
+    for (setup, endless) in [
+        ("local function spin() while true do end end", "xpcall(spin, spin)"),
+        (slow_text, "assert(loadstring(text))"),
+        (tree, "return t"),
+        (tree, "cjson.encode(t)"),
+        (tree, "cmsgpack.pack(t)"),
+        (copies, "return t"),
+        (copies, "return {{t}, {t}, {t}}"),
+        (copies, "redis.call('exists', unpack(t))"),
+        (copies, "while true do redis.log(0, unpack(t)) end"),
+        (copies, "while true do table.sort(t) end"),
+        (copies, "local part = s:sub(2e6) .. 'b' while true do s:find(part, 1, true) end"),
+        (copies, "s:find('[' .. ('b'):rep(1e5) .. 'a]*c')"),
+        ("", "cjson.decode('[' .. ('{\"a\":0},'):rep(2e6) .. '0]')"),
+        ("", "cmsgpack.unpack('\\221\\1\\0\\0\\0' .. ('\\144'):rep(2^24))"),
+    ] {
+        eval(&mut client, &format!("redis.call('set', 'k', 'v') {setup} {endless}")).refused("ERR");
+        assert_eq!(client.call("EXISTS k"), Reply::Number(0), "{endless}");
+    }
+    for refused in [
+        "return cmsgpack.unpack(('\\0'):rep(1e7))",
+        "return cmsgpack.unpack(('\\145'):rep(1e6))",
+        "return struct.unpack(('b'):rep(1e7), ('a'):rep(1e7))",
+        "table.insert({}, -2^31, 0)",
+    ] {
+        eval(&mut client, refused).refused("ERR");
+    }
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    let peak_kib: u64 = peak.trim_end_matches("kB").trim().parse().unwrap();
+    assert!(peak_kib < 600 << 10, "{peak}");
+    for (script, expected) in [
+        ("return tostring(cmsgpack.pack('\\255'):byte(1))", "161"),
+        (
+            "return cjson.encode(cmsgpack.unpack(cmsgpack.pack({1, -300, 0.5, 'a', {b = true}})))",
+            r#"[1,-300,0.5,"a",{"b":true}]"#,
+        ),
+        (
+            "return cjson.encode(cjson.decode(' [null, -1, 2.5, {\"a\": [false]}] '))",
+            r#"[null,-1,2.5,{"a":[false]}]"#,
+        ),
+        ("local t = {2, 3, 1} table.sort(t) table.insert(t, 1, 0) return table.concat(t)", "0123"),
+        (
+            "local t = {2, 3, 1} table.sort(t, function(a, b) return a > b end) return table.concat(t)",
+            "321",
+        ),
+        ("return select(2, xpcall(function() error('a', 0) end, string.upper))", "A"),
+        ("return table.concat({('abab'):find('ab', 2, true)}, ' ')", "3 4"),
     ] {
         assert_eq!(eval(&mut client, script), Reply::text(expected), "{script}");
     }

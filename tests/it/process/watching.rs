@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 
 use super::client::{open, read_head, request};
 use super::node::{Node, Setup, signal};
+use super::redis::{REDIS, address};
+use super::redis_client::{Redis, Reply};
 use super::ring;
 use super::wait::{PATIENCE, eventually, is};
 
@@ -24,10 +26,18 @@ impl Known {
     fn take(&mut self, event: &Value) {
         let name = event["event"].as_str().unwrap();
         let key = || event["key"].as_str().unwrap().to_owned();
+        let member = || event["member"].as_str().map(|member| format!("{}/{member}", key()));
         match name {
             "reset" => self.keys.clear(),
-            "add" => drop(self.keys.insert(key(), event["value"].as_str().unwrap().to_owned())),
-            "remove" | "expire" => drop(self.keys.remove(&key())),
+            "add" => {
+                let value = event["value"].as_str().unwrap().to_owned();
+                self.keys.insert(member().unwrap_or_else(key), value);
+            }
+            "remove" | "expire" => {
+                let gone = member().unwrap_or_else(key);
+                self.keys
+                    .retain(|known, _| *known != gone && !known.starts_with(&format!("{gone}/")));
+            }
             _ => {}
         }
         self.events.push(name.to_owned());
@@ -103,6 +113,32 @@ fn whoever_watches_hears_of_writes_through_any_node_of_removals_and_of_expiry() 
     for event in ["remove", "expire"] {
         changes.wait_for(event);
     }
+}
+
+#[test]
+fn whoever_watches_a_map_forgets_the_members_that_it_had_before_a_removal_or_an_expiry() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let (watching, mut client) = (Watching::start(&node, &[]), Redis::connect(address(&node)));
+    for command in ["HSET a old 1", "HSET b old 1", "HSET c old 1", "EXPIRE c 100", "EXPIRE c 200"]
+    {
+        client.call(command);
+    }
+    client.call("SET last 1");
+    watching.wait_until_known(&[("a/old", "1"), ("b/old", "1"), ("c/old", "1"), ("last", "1")]);
+    let events = watching.known.lock().unwrap().events.clone();
+    assert!(!events.contains(&"remove".to_owned()), "an extension is no removal: {events:?}");
+    for command in ["MULTI", "DEL a", "HSET a new 2", "EXEC", "PEXPIRE b 50", "PEXPIRE c 50"] {
+        client.call(command);
+    }
+    eventually("they have expired", PATIENCE, || {
+        let left = client.call("EXISTS b c");
+        is(left == Reply::Number(0), format!("{left:?}"))
+    });
+    // Before the node has looked for expired keys, most of the time.
+    for command in ["HSET b new 2", "HSET c new 2", "EXPIRE c 100"] {
+        client.call(command);
+    }
+    watching.wait_until_known(&[("a/new", "2"), ("b/new", "2"), ("c/new", "2"), ("last", "1")]);
 }
 
 #[test]

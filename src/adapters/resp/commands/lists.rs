@@ -86,13 +86,16 @@ fn push_all(c: &mut Context<'_>, key: &Key, end: End, elements: &[&[u8]]) -> Don
     let last = c.data.members(&slice(key, end, 0, 1)).pop();
     let last = last.map(|(member, _)| number(&name(&member)));
     let now = c.data.now().as_nanos().cast_signed();
+    let step = if end == End::Right { 1 } else { -1 };
     let mut next = match end {
-        End::Right => last.map_or(now, |last| now.max(last.saturating_add(1))),
-        End::Left => last.map_or(-now, |last| (-now).min(last.saturating_sub(1))),
+        End::Right => last.map_or(Some(now), |last| Some(now.max(last.checked_add(step)?))),
+        End::Left => last.map_or(Some(-now), |last| Some((-now).min(last.checked_add(step)?))),
     };
     for element in elements {
-        c.data.set(&key.with_member(position(next))?, Value::element(element))?;
-        next = if end == End::Right { next.saturating_add(1) } else { next.saturating_sub(1) };
+        // Only if somebody has written the last possible position over HTTP.
+        let at = next.ok_or(CommandError::new("ERR the list has no position left at this end"))?;
+        c.data.set(&key.with_member(position(at))?, Value::element(element))?;
+        next = at.checked_add(step);
     }
     Ok(())
 }

@@ -3,9 +3,9 @@
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
 use std::fmt::Write;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use mlua::{Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Value, VmState};
+use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Value};
 use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
@@ -13,19 +13,13 @@ use crate::adapters::resp::commands::command::{Command, Flags};
 use crate::adapters::resp::commands::context::{Context, check_arity};
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 
-use super::patterns::search;
-use super::values::UsesResp3;
+use super::limits::{MAX_MEMORY, MAX_TIME, check_size, check_time, limit_time};
+use super::patterns::{search, search_text};
+use super::values::{ResultError, ResultWriter, UsesResp3};
 use super::{bits, json, msgpack, pack, values};
 
-/// How long the scripts of a program may run together. All other programs of the cluster wait for them.
-const MAX_TIME: Duration = Duration::from_secs(2);
-
-/// How much memory all scripts may use together. What they make outside of Lua, such as JSON and their result, may take as much
-/// each.
-pub(super) const MAX_MEMORY: usize = 64 << 20;
-
-/// How often the time is checked.
-const CHECKED_INSTRUCTIONS: u32 = 1_000;
+/// How much of each argument of `redis.log` is logged.
+const LOGGED_BYTES: usize = 1_024;
 
 /// Scripts that clients have loaded are kept. Of those that were only run, the last ones.
 const KEPT_SCRIPTS: usize = 500;
@@ -52,8 +46,8 @@ struct Script {
 
 struct Engine {
     lua: Lua,
+    compile: Function,
     run: Function,
-    environment: Table,
 }
 
 /// How a script is called.
@@ -81,7 +75,7 @@ impl Scripts {
     pub(crate) fn load(&self, source: &[u8]) -> Result<String, CommandError> {
         let mut state = self.0.lock();
         let sha = sha1(source);
-        state.compile(&sha, source)?;
+        state.compile(&sha, source, Instant::now() + MAX_TIME)?;
         state.unloaded.retain(|known| *known != sha);
         Ok(sha)
     }
@@ -115,7 +109,7 @@ impl Scripts {
             }
             (None, None) => return Err(no_script),
         };
-        let script = state.compile(&call.sha, &source)?;
+        let script = state.compile(&call.sha, &source, deadline(c))?;
         let State { engine: Some(engine), .. } = &*state else { return Err(no_script) };
         let flags = Shebang::of(&source)?;
         let is_read_only = call.is_read_only || flags.is_read_only;
@@ -130,7 +124,12 @@ impl Scripts {
 }
 
 impl State {
-    fn compile(&mut self, sha: &str, source: &[u8]) -> Result<Function, CommandError> {
+    fn compile(
+        &mut self,
+        sha: &str,
+        source: &[u8],
+        deadline: Instant,
+    ) -> Result<Function, CommandError> {
         if let Some(Script { compiled: Some(compiled), .. }) = self.scripts.get(sha) {
             return Ok(compiled.clone());
         }
@@ -144,12 +143,8 @@ impl State {
         // A comment instead of the first line, so that line numbers stay.
         let text =
             if source.starts_with(b"#!") { [b"--", source].concat() } else { source.to_vec() };
-        let chunk =
-            engine.lua.load(text).set_name("@user_script").set_mode(mlua::chunk::ChunkMode::Text);
-        let compiled = chunk.set_environment(engine.environment.clone()).into_function();
-        let compiled = compiled.map_err(|error| {
+        let compiled = engine.compile(&text, deadline).map_err(|error| {
             let text = one_line(&error.to_string());
-            let text = text.strip_prefix("syntax error: ").unwrap_or(&text);
             CommandError::from(format!("ERR Error compiling script (new function): {text}"))
         })?;
         let script = Script { source: source.to_vec(), compiled: Some(compiled.clone()) };
@@ -214,6 +209,8 @@ impl Engine {
         };
         ours.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
         ours.raw_set("search", lua.create_function(search)?)?;
+        ours.raw_set("search_text", lua.create_function(search_text)?)?;
+        ours.raw_set("check_time", lua.create_function(|lua, ()| check_time(lua))?)?;
         let knows = |_: &Lua, name: String| Ok(Command::find(name.as_bytes()).is_some());
         ours.raw_set("knows", lua.create_function(knows)?)?;
         let use_resp3 = |lua: &Lua, is_resp3: bool| {
@@ -222,15 +219,29 @@ impl Engine {
         };
         ours.raw_set("use_resp3", lua.create_function(use_resp3)?)?;
         let log = |_: &Lua, (level, text): (i64, mlua::Variadic<mlua::LuaString>)| {
-            let text =
-                text.iter().map(mlua::LuaString::to_string_lossy).collect::<Vec<_>>().join(" ");
+            let beginning = |text: &mlua::LuaString| {
+                let bytes = text.as_bytes();
+                String::from_utf8_lossy(bytes.get(..LOGGED_BYTES).unwrap_or(&bytes)).into_owned()
+            };
+            let text = text.iter().map(beginning).collect::<Vec<_>>().join(" ");
             // Scripts log what users have in their keys and values, so nobody sees it by default.
             tracing::debug!(level, text, "script");
             Ok(())
         };
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
-        let (run, environment) = prelude.call((ours, lua.create_function(log)?))?;
-        Ok(Self { lua, run, environment })
+        let (compile, run) = prelude.call((ours, lua.create_function(log)?))?;
+        Ok(Self { lua, compile, run })
+    }
+
+    fn compile(&self, text: &[u8], deadline: Instant) -> mlua::Result<Function> {
+        let text = self.lua.create_string(text)?;
+        limit_time(&self.lua, deadline)?;
+        let compiled = self.compile.call::<(Option<Function>, Value)>((text, "@user_script"));
+        self.lua.remove_global_hook();
+        match compiled? {
+            (Some(compiled), _) => Ok(compiled),
+            (None, reason) => Err(mlua::Error::runtime(reason.to_string()?)),
+        }
     }
 
     fn run(
@@ -245,26 +256,21 @@ impl Engine {
         self.lua.set_app_data(UsesResp3(false));
         c.data.begin();
         let result = self.call(c, call, script, is_read_only);
-        // As in Redis, what a script has written before an error stays. But if it was stopped, nothing does.
-        let is_stopped = match &result {
-            Ok((true, _)) => false,
-            Ok((false, error)) => {
-                is_out_of_memory(&format!("{error:?}")) || check_time(&self.lua).is_err()
-            }
-            Err(_) => true,
-        };
-        c.data.end(!is_stopped);
         c.db = db;
         c.reply = outer;
         self.lua.remove_global_hook();
-        let failed = |error: mlua::Error| {
-            CommandError::from(format!("ERR {}", one_line(&error.to_string())))
+        let result = match result {
+            Ok((true, value)) => ResultWriter::new(&self.lua, &mut c.reply).write(&value, 0),
+            Ok((false, error)) => {
+                let is_stopped =
+                    is_out_of_memory(&format!("{error:?}")) || check_time(&self.lua).is_err();
+                Err(ResultError { error: failure(&error, &call.sha), is_stopped })
+            }
+            Err(error) => Err(error.into()),
         };
-        let (is_done, value) = result.map_err(failed)?;
-        if is_done {
-            return values::push(&mut c.reply, &value, UsesResp3::of(&self.lua), 0);
-        }
-        Err(failure(&value, &call.sha))
+        // As in Redis, what a script has written before an error stays. But if it was stopped, nothing does.
+        c.data.end(!result.as_ref().is_err_and(|failed| failed.is_stopped));
+        result.map_err(|failed| failed.error)
     }
 
     fn call(
@@ -279,7 +285,7 @@ impl Engine {
             self.lua.create_sequence_from(strings.collect::<mlua::Result<Vec<_>>>()?)
         };
         let (keys, arguments) = (strings(call.keys)?, strings(call.arguments)?);
-        self.limit_time(*c.scripts_end.get_or_insert_with(|| Instant::now() + MAX_TIME))?;
+        limit_time(&self.lua, deadline(c))?;
         let c = RefCell::new(c);
         self.lua.scope(|scope| {
             let execute = scope.create_function_mut(|lua, arguments: MultiValue| {
@@ -289,34 +295,11 @@ impl Engine {
             self.run.call((execute, keys, arguments, script))
         })
     }
-
-    /// Stops the script after some time. It could catch the error, so from then on each instruction fails.
-    fn limit_time(&self, deadline: Instant) -> mlua::Result<()> {
-        self.lua.set_app_data(Deadline(deadline));
-        let every = HookTriggers::new().every_nth_instruction(CHECKED_INSTRUCTIONS);
-        self.lua.set_global_hook(every, move |lua, _| {
-            check_time(lua).or_else(|stopped| {
-                let each = HookTriggers::new().every_nth_instruction(1);
-                lua.set_global_hook(each, |lua, _| check_time(lua).map(|()| VmState::Continue))?;
-                Err(stopped)
-            })?;
-            Ok(VmState::Continue)
-        })
-    }
 }
 
-/// When the script is stopped.
-struct Deadline(Instant);
-
-/// Fails when the script has taken too long. Functions that may take long call this, since Lua does not count their instructions.
-pub(super) fn check_time(lua: &Lua) -> mlua::Result<()> {
-    let is_over = lua.app_data_ref::<Deadline>().is_some_and(|end| Instant::now() >= end.0);
-    if is_over {
-        let text =
-            "the script took too long, and was stopped; nothing that it has written takes effect";
-        return Err(mlua::Error::runtime(text));
-    }
-    Ok(())
+/// When the scripts of this program are stopped.
+fn deadline(c: &mut Context<'_>) -> Instant {
+    *c.scripts_end.get_or_insert_with(|| Instant::now() + MAX_TIME)
 }
 
 /// Carries out a command that a script has called. An error is a table with the field `err`.
@@ -332,6 +315,8 @@ fn execute(
         Ok(Value::Table(error))
     };
     check_time(lua)?;
+    let strings = arguments.iter().filter_map(Value::as_string);
+    check_size(strings.map(|text| text.as_bytes().len()).fold(0, usize::saturating_add))?;
     let mut texts = Vec::with_capacity(arguments.len());
     for argument in arguments {
         texts.push(match argument {
@@ -385,7 +370,7 @@ fn is_out_of_memory(error: &str) -> bool {
 }
 
 /// Errors of Lua have a stack trace behind their first line.
-fn one_line(text: &str) -> String {
+pub(super) fn one_line(text: &str) -> String {
     let text = text.strip_prefix("runtime error: ").unwrap_or(text);
     text.lines().next().unwrap_or_default().to_owned()
 }

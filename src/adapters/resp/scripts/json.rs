@@ -1,8 +1,11 @@
 //! `cjson`: JSON for scripts, with the rules of the library `lua-cjson`.
 
-use mlua::{Lua, LuaString, Table, Value};
+use std::fmt;
 
-use super::engine::{MAX_MEMORY, check_time};
+use mlua::{Lua, LuaString, Table, Value};
+use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+
+use super::limits::{check_size, check_time};
 
 /// How deep a table may be nested.
 const MAX_DEPTH: usize = 1_000;
@@ -18,7 +21,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
         lua.create_function(|lua, value: Value| {
             check_time(lua)?;
             let mut text = Vec::new();
-            encode(&value, &mut text, 1)?;
+            encode(lua, &value, &mut text, 1)?;
             lua.create_string(text)
         })?,
     )?;
@@ -26,11 +29,12 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
         "decode",
         lua.create_function(|lua, text: LuaString| {
             check_time(lua)?;
-            let json: serde_json::Value =
-                serde_json::from_slice(&text.as_bytes()).map_err(|error| {
-                    mlua::Error::runtime(format!("Expected value but found invalid token: {error}"))
-                })?;
-            decode(lua, &json)
+            let text = text.as_bytes();
+            let mut json = serde_json::Deserializer::from_slice(&text);
+            let value = Decoder(lua).deserialize(&mut json);
+            value.and_then(|value| json.end().map(|()| value)).map_err(|error| {
+                mlua::Error::runtime(format!("Expected value but found invalid token: {error}"))
+            })
         })?,
     )?;
     // These options of the library change nothing here.
@@ -49,30 +53,76 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(library)
 }
 
-fn decode(lua: &Lua, json: &serde_json::Value) -> mlua::Result<Value> {
-    Ok(match json {
-        serde_json::Value::Null => Value::NULL,
-        serde_json::Value::Bool(is_true) => Value::Boolean(*is_true),
-        serde_json::Value::Number(number) => Value::Number(number.as_f64().unwrap_or_default()),
-        serde_json::Value::String(text) => Value::String(lua.create_string(text)?),
-        serde_json::Value::Array(elements) => {
-            let table = lua.create_table_with_capacity(elements.len(), 0)?;
-            for (place, element) in (1..).zip(elements) {
-                table.raw_set(place, decode(lua, element)?)?;
-            }
-            Value::Table(table)
-        }
-        serde_json::Value::Object(fields) => {
-            let table = lua.create_table_with_capacity(0, fields.len())?;
-            for (name, value) in fields {
-                table.raw_set(name.as_str(), decode(lua, value)?)?;
-            }
-            Value::Table(table)
-        }
-    })
+/// Makes Lua values of JSON while it is read, so that they count towards the memory of scripts.
+#[derive(Clone, Copy)]
+struct Decoder<'a>(&'a Lua);
+
+impl Decoder<'_> {
+    fn table<E: Error>(self) -> Result<Table, E> {
+        check_time(self.0).and_then(|()| self.0.create_table()).map_err(E::custom)
+    }
 }
 
-fn encode(value: &Value, text: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
+impl<'de> DeserializeSeed<'de> for Decoder<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<Value, D::Error> {
+        json.deserialize_any(self)
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "Lua has no other numbers")]
+impl<'de> Visitor<'de> for Decoder<'_> {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::NULL)
+    }
+
+    fn visit_bool<E>(self, is_true: bool) -> Result<Value, E> {
+        Ok(Value::Boolean(is_true))
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Result<Value, E> {
+        Ok(Value::Number(number as f64))
+    }
+
+    fn visit_u64<E>(self, number: u64) -> Result<Value, E> {
+        Ok(Value::Number(number as f64))
+    }
+
+    fn visit_f64<E>(self, number: f64) -> Result<Value, E> {
+        Ok(Value::Number(number))
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Value, E> {
+        // Strings with the same hash make Lua slow.
+        check_time(self.0).map_err(E::custom)?;
+        self.0.create_string(text).map(Value::String).map_err(E::custom)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Value, A::Error> {
+        let table = self.table()?;
+        while let Some(element) = elements.next_element_seed(self)? {
+            table.raw_push(element).map_err(Error::custom)?;
+        }
+        Ok(Value::Table(table))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
+        let table = self.table()?;
+        while let Some((name, value)) = fields.next_entry_seed(self, self)? {
+            table.raw_set(name, value).map_err(Error::custom)?;
+        }
+        Ok(Value::Table(table))
+    }
+}
+
+fn encode(lua: &Lua, value: &Value, text: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
     match value {
         Value::Nil => text.extend_from_slice(b"null"),
         value if value.is_null() => text.extend_from_slice(b"null"),
@@ -86,8 +136,8 @@ fn encode(value: &Value, text: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
                 "Cannot serialise number: must not be NaN or Infinity",
             ));
         }
-        Value::String(string) => encode_string(&string.as_bytes(), text),
-        Value::Table(table) => return encode_table(table, text, depth),
+        Value::String(string) => encode_string(&string.as_bytes(), text)?,
+        Value::Table(table) => return encode_table(lua, table, text, depth),
         other => {
             let kind = other.type_name();
             return Err(mlua::Error::runtime(format!(
@@ -95,18 +145,11 @@ fn encode(value: &Value, text: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
             )));
         }
     }
-    Ok(())
+    check_size(text.len())
 }
 
-fn encode_table(table: &Table, text: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
-    let check = |text: &[u8]| {
-        let is_long = text.len() > MAX_MEMORY;
-        if is_long {
-            Err(mlua::Error::runtime("Cannot serialise: the text is too long"))
-        } else {
-            Ok(())
-        }
-    };
+fn encode_table(lua: &Lua, table: &Table, text: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
+    check_time(lua)?;
     if depth > MAX_DEPTH {
         let message = format!("Cannot serialise, excessive depth ({depth})");
         return Err(mlua::Error::runtime(message));
@@ -117,8 +160,7 @@ fn encode_table(table: &Table, text: &mut Vec<u8>, depth: usize) -> mlua::Result
             if place > 1 {
                 text.push(b',');
             }
-            encode(&table.raw_get(place)?, text, depth + 1)?;
-            check(text)?;
+            encode(lua, &table.raw_get(place)?, text, depth + 1)?;
         }
         text.push(b']');
         return Ok(());
@@ -131,17 +173,16 @@ fn encode_table(table: &Table, text: &mut Vec<u8>, depth: usize) -> mlua::Result
             text.push(b',');
         }
         match name {
-            Value::String(name) => encode_string(&name.as_bytes(), text),
-            Value::Integer(name) => encode_string(name.to_string().as_bytes(), text),
-            Value::Number(name) => encode_string(shortened(name).as_bytes(), text),
+            Value::String(name) => encode_string(&name.as_bytes(), text)?,
+            Value::Integer(name) => encode_string(name.to_string().as_bytes(), text)?,
+            Value::Number(name) => encode_string(shortened(name).as_bytes(), text)?,
             _ => {
                 let message = "Cannot serialise table: table key must be a number or string";
                 return Err(mlua::Error::runtime(message));
             }
         }
         text.push(b':');
-        encode(&value, text, depth + 1)?;
-        check(text)?;
+        encode(lua, &value, text, depth + 1)?;
     }
     text.push(b'}');
     Ok(())
@@ -172,9 +213,10 @@ pub(super) fn array_len(table: &Table) -> mlua::Result<Option<usize>> {
     Ok((count > 0).then_some(largest))
 }
 
-fn encode_string(string: &[u8], text: &mut Vec<u8>) {
+fn encode_string(string: &[u8], text: &mut Vec<u8>) -> mlua::Result<()> {
     text.push(b'"');
     for byte in string {
+        check_size(text.len())?;
         match byte {
             b'"' => text.extend_from_slice(b"\\\""),
             b'\\' => text.extend_from_slice(b"\\\\"),
@@ -189,6 +231,7 @@ fn encode_string(string: &[u8], text: &mut Vec<u8>) {
         }
     }
     text.push(b'"');
+    Ok(())
 }
 
 /// As `%.14g` writes it.

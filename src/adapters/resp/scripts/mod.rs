@@ -1,6 +1,6 @@
 //! Scripts in Lua: `EVAL` and its relatives.
 //!
-//! * `engine` runs them, with limits for time and memory.
+//! * `engine` runs them, and `limits` bounds their time and memory.
 //! * `prelude.lua` is what they see of Lua.
 //! * `values` converts between Lua and replies.
 //! * `patterns` finds texts, with limits that the library of Lua does not have.
@@ -9,6 +9,7 @@
 mod bits;
 pub(crate) mod engine;
 mod json;
+mod limits;
 mod msgpack;
 mod pack;
 mod patterns;

@@ -1,15 +1,19 @@
 //! `cmsgpack`: `MessagePack` for scripts.
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
-use rmpv::decode::read_value;
-use rmpv::encode::write_value;
-use rmpv::{Integer, Value as Packed};
+use rmp::{Marker, decode, encode};
 
-use super::engine::{MAX_MEMORY, check_time};
 use super::json::array_len;
+use super::limits::{check_size, check_time};
 
 /// Deeper tables are packed as nil, as in the library of Redis.
 const MAX_DEPTH: usize = 16;
+
+/// Deeper data is not unpacked.
+const MAX_UNPACKED_DEPTH: usize = 128;
+
+/// How many values a function of Lua can return.
+const MAX_RETURNED_VALUES: usize = 8_000;
 
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
@@ -22,10 +26,9 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
                     "bad argument #0 to 'pack' (MessagePack pack needs input.)",
                 ));
             }
-            let (mut bytes, mut left) = (Vec::new(), MAX_MEMORY);
+            let mut bytes = Vec::new();
             for value in values.iter() {
-                write_value(&mut bytes, &pack(value, 0, &mut left)?)
-                    .map_err(mlua::Error::external)?;
+                pack(lua, value, &mut bytes, 0)?;
             }
             lua.create_string(bytes)
         })?,
@@ -61,42 +64,56 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(library)
 }
 
-/// `left` is how many bytes the texts may still have.
-fn pack(value: &Value, depth: usize, left: &mut usize) -> mlua::Result<Packed> {
-    if let Value::String(text) = value {
-        let too_long = || mlua::Error::runtime("the packed text is too long");
-        *left = left.checked_sub(text.as_bytes().len()).ok_or_else(too_long)?;
-    }
-    Ok(match value {
-        Value::Boolean(is_true) => Packed::Boolean(*is_true),
-        Value::Integer(number) => Packed::Integer(Integer::from(*number)),
+/// Appends a value that is inside of `depth` tables.
+fn pack(lua: &Lua, value: &Value, bytes: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
+    match value {
+        Value::Boolean(is_true) => encode::write_bool(bytes, *is_true)?,
+        Value::Integer(number) => written(encode::write_sint(bytes, *number))?,
         #[expect(clippy::cast_possible_truncation, reason = "it is whole and not too large")]
         Value::Number(number) if number.fract() == 0.0 && number.abs() < 9e18 => {
-            Packed::Integer(Integer::from(*number as i64))
+            written(encode::write_sint(bytes, *number as i64))?;
         }
         #[expect(clippy::cast_possible_truncation, reason = "only if nothing is lost")]
         Value::Number(number) if f64::from(*number as f32).total_cmp(number).is_eq() => {
-            Packed::F32(*number as f32)
+            written(encode::write_f32(bytes, *number as f32))?;
         }
-        Value::Number(number) => Packed::F64(*number),
-        Value::String(text) => match std::str::from_utf8(&text.as_bytes()) {
-            Ok(text) => Packed::String(text.into()),
-            Err(_) => Packed::Binary(text.as_bytes().to_vec()),
-        },
-        Value::Table(table) if depth < MAX_DEPTH => {
-            if let Ok(Some(len)) = array_len(table) {
-                let element = |place| pack(&table.raw_get(place)?, depth + 1, left);
-                return Ok(Packed::Array((1..=len).map(element).collect::<mlua::Result<_>>()?));
-            }
-            let pairs = table.pairs::<Value, Value>().map(|pair| {
-                let (key, value) = pair?;
-                Ok::<_, mlua::Error>((pack(&key, depth + 1, left)?, pack(&value, depth + 1, left)?))
-            });
-            let pairs = pairs.collect::<mlua::Result<Vec<_>>>()?;
-            if pairs.is_empty() { Packed::Array(Vec::new()) } else { Packed::Map(pairs) }
+        Value::Number(number) => written(encode::write_f64(bytes, *number))?,
+        // Also if it is not UTF-8, as in the library of Redis.
+        Value::String(text) => {
+            let text = text.as_bytes();
+            written(encode::write_str_len(bytes, length(text.len())))?;
+            bytes.extend_from_slice(&text);
         }
-        _ => Packed::Nil,
+        Value::Table(table) if depth < MAX_DEPTH => pack_table(lua, table, bytes, depth)?,
+        _ => encode::write_nil(bytes)?,
+    }
+    check_size(bytes.len())
+}
+
+fn pack_table(lua: &Lua, table: &Table, bytes: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
+    check_time(lua)?;
+    if let Ok(Some(len)) = array_len(table) {
+        written(encode::write_array_len(bytes, length(len)))?;
+        return (1..=len).try_for_each(|place| pack(lua, &table.raw_get(place)?, bytes, depth + 1));
+    }
+    match table.pairs::<Value, Value>().count() {
+        0 => written(encode::write_array_len(bytes, 0))?,
+        len => written(encode::write_map_len(bytes, length(len)))?,
+    }
+    table.pairs::<Value, Value>().try_for_each(|pair| {
+        let (key, value) = pair?;
+        pack(lua, &key, bytes, depth + 1)?;
+        pack(lua, &value, bytes, depth + 1)
     })
+}
+
+/// Nothing in the memory of scripts is longer.
+fn length(len: usize) -> u32 {
+    u32::try_from(len).unwrap_or(u32::MAX)
+}
+
+fn written<T>(result: Result<T, encode::ValueWriteError>) -> mlua::Result<()> {
+    result.map(drop).map_err(mlua::Error::external)
 }
 
 /// Unpacks some values from a place on. Returns the place behind them if there is more.
@@ -112,36 +129,57 @@ fn unpack(
     })?;
     let mut values = Vec::new();
     while !rest.is_empty() && values.len() < limit {
-        let value =
-            read_value(&mut rest).map_err(|_| mlua::Error::runtime("Bad data format in input."))?;
-        values.push(to_lua(lua, value)?);
+        if values.len() == MAX_RETURNED_VALUES {
+            let text = "too many return values at once; use unpack_one or unpack_limit instead.";
+            return Err(mlua::Error::runtime(text));
+        }
+        values.push(unpack_value(lua, &mut rest, 0)?);
     }
     Ok((values, (!rest.is_empty()).then(|| bytes.len() - rest.len())))
 }
 
-fn to_lua(lua: &Lua, value: Packed) -> mlua::Result<Value> {
-    Ok(match value {
-        Packed::Nil => Value::Nil,
-        Packed::Boolean(is_true) => Value::Boolean(is_true),
-        Packed::Integer(number) => Value::Number(number.as_f64().unwrap_or_default()),
-        Packed::F32(number) => Value::Number(number.into()),
-        Packed::F64(number) => Value::Number(number),
-        Packed::String(text) => Value::String(lua.create_string(text.as_bytes())?),
-        Packed::Binary(bytes) => Value::String(lua.create_string(bytes)?),
-        Packed::Array(elements) => {
-            let table = lua.create_table_with_capacity(elements.len().min(1_000), 0)?;
-            for (place, element) in (1..).zip(elements) {
-                table.raw_set(place, to_lua(lua, element)?)?;
-            }
-            Value::Table(table)
+/// Takes the next value, which is inside of `depth` arrays or maps.
+fn unpack_value(lua: &Lua, rest: &mut &[u8], depth: usize) -> mlua::Result<Value> {
+    let first = rest.first().filter(|_| depth <= MAX_UNPACKED_DEPTH);
+    let string = |len: u32, rest: &mut &[u8]| {
+        let text = rest.split_off(..len as usize).ok_or_else(|| bad_data(()))?;
+        lua.create_string(text).map(Value::String)
+    };
+    match Marker::from_u8(*first.ok_or_else(|| bad_data(()))?) {
+        Marker::Null => decode::read_nil(rest).map(|()| Value::Nil).map_err(bad_data),
+        Marker::True | Marker::False => {
+            decode::read_bool(rest).map(Value::Boolean).map_err(bad_data)
         }
-        Packed::Map(pairs) => {
+        Marker::F32 => decode::read_f32(rest).map(f64::from).map(Value::Number).map_err(bad_data),
+        Marker::F64 => decode::read_f64(rest).map(Value::Number).map_err(bad_data),
+        Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
+            string(decode::read_str_len(rest).map_err(bad_data)?, rest)
+        }
+        Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => {
+            string(decode::read_bin_len(rest).map_err(bad_data)?, rest)
+        }
+        Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
             let table = lua.create_table()?;
-            for (key, value) in pairs {
-                table.raw_set(to_lua(lua, key)?, to_lua(lua, value)?)?;
+            for place in 1..=decode::read_array_len(rest).map_err(bad_data)? {
+                check_time(lua)?;
+                table.raw_set(place, unpack_value(lua, rest, depth + 1)?)?;
             }
-            Value::Table(table)
+            Ok(Value::Table(table))
         }
-        Packed::Ext(..) => return Err(mlua::Error::runtime("Bad data format in input.")),
-    })
+        Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => {
+            let table = lua.create_table()?;
+            for _ in 0..decode::read_map_len(rest).map_err(bad_data)? {
+                check_time(lua)?;
+                let key = unpack_value(lua, rest, depth + 1)?;
+                table.raw_set(key, unpack_value(lua, rest, depth + 1)?)?;
+            }
+            Ok(Value::Table(table))
+        }
+        // Whole numbers. This refuses all other kinds.
+        _ => decode::read_int(rest).map(Value::Number).map_err(bad_data),
+    }
+}
+
+fn bad_data<E>(_: E) -> mlua::Error {
+    mlua::Error::runtime("Bad data format in input.")
 }

@@ -9,6 +9,9 @@ use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
 /// The longest text that a format may describe.
 const MAX_BYTES: usize = 1 << 20;
 
+/// The longest format. Lua cannot pass more values than that.
+const MAX_FORMAT_BYTES: usize = 8_000;
+
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.raw_set(
@@ -27,7 +30,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
         "size",
         lua.create_function(|_, format: String| {
             let mut size = 0;
-            let mut reader = FormatReader::new(&format);
+            let mut reader = FormatReader::new(&format)?;
             while let Some((item, padding)) = reader.next(size)? {
                 size += padding
                     + match item {
@@ -73,8 +76,12 @@ struct FormatReader<'a> {
 }
 
 impl<'a> FormatReader<'a> {
-    fn new(format: &'a str) -> Self {
-        Self { rest: format.as_bytes(), is_little: cfg!(target_endian = "little"), alignment: 1 }
+    fn new(format: &'a str) -> mlua::Result<Self> {
+        if format.len() > MAX_FORMAT_BYTES {
+            return Err(wrong("format is too long"));
+        }
+        let is_little = cfg!(target_endian = "little");
+        Ok(Self { rest: format.as_bytes(), is_little, alignment: 1 })
     }
 
     fn number(&mut self) -> Option<usize> {
@@ -144,7 +151,7 @@ impl<'a> FormatReader<'a> {
 }
 
 fn pack(lua: &Lua, format: &str, values: &[Value]) -> mlua::Result<Vec<u8>> {
-    let (mut packed, mut reader) = (Vec::new(), FormatReader::new(format));
+    let (mut packed, mut reader) = (Vec::new(), FormatReader::new(format)?);
     let mut values = values.iter();
     while let Some((item, padding)) = reader.next(packed.len())? {
         packed.resize(packed.len() + padding, 0);
@@ -204,7 +211,7 @@ fn push(packed: &mut Vec<u8>, mut little: Vec<u8>, is_little: bool) {
 
 /// Returns the values, and the place behind them, counted from 1.
 fn unpack(lua: &Lua, format: &str, bytes: &[u8], from: usize) -> mlua::Result<MultiValue> {
-    let (mut values, mut reader) = (Vec::new(), FormatReader::new(format));
+    let (mut values, mut reader) = (Vec::new(), FormatReader::new(format)?);
     let mut at = from.checked_sub(1).ok_or_else(|| wrong("offset must be 1 or greater"))?;
     let too_short = || wrong("data string too short");
     while let Some((item, padding)) = reader.next(at)? {

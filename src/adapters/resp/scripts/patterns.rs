@@ -6,7 +6,7 @@
 
 use mlua::{Lua, LuaString, MultiValue, Value};
 
-use super::engine::check_time;
+use super::limits::check_time;
 
 /// How deep matches may be nested.
 const MAX_DEPTH: usize = 200;
@@ -14,7 +14,10 @@ const MAX_DEPTH: usize = 200;
 const MAX_CAPTURES: usize = 32;
 
 /// The time is checked after so many steps.
-const CHECKED_STEPS: u32 = 10_000;
+const CHECKED_STEPS: u32 = 100;
+
+/// One step can read the whole pattern.
+const MAX_PATTERN_BYTES: usize = 1 << 20;
 
 /// A part of the text that the pattern has in parentheses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,6 +187,7 @@ impl Matcher<'_> {
     fn longest(&mut self, s: usize, p: usize, end: usize) -> Matched {
         let mut count = 0;
         while self.matches_one(s + count, p, end) {
+            self.step()?;
             count += 1;
         }
         for count in (0..=count).rev() {
@@ -297,6 +301,9 @@ pub(super) fn search(
     check_time(lua)?;
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let (text, pattern) = (&*text, &*pattern);
+    if pattern.len() > MAX_PATTERN_BYTES {
+        return wrong("pattern too complex");
+    }
     let is_bound = !is_free && pattern.first() == Some(&b'^');
     let captures = Vec::new();
     let mut matcher = Matcher { lua, text, pattern, captures, depth: 0, steps: 0 };
@@ -320,6 +327,20 @@ pub(super) fn search(
         }
     }
     Ok(std::iter::once(Value::Nil).collect())
+}
+
+/// As [`search`], for a text without special characters. The library of Lua can take quadratic time for that.
+pub(super) fn search_text(
+    lua: &Lua,
+    (text, wanted, from): (LuaString, LuaString, usize),
+) -> mlua::Result<MultiValue> {
+    check_time(lua)?;
+    let (text, wanted, skipped) = (text.as_bytes(), wanted.as_bytes(), from.saturating_sub(1));
+    let found = text.get(skipped..).and_then(|rest| memchr::memmem::find(rest, &wanted));
+    Ok(MultiValue::from_vec(found.map_or_else(
+        || vec![Value::Nil],
+        |at| vec![number(skipped + at + 1), number(skipped + at + wanted.len())],
+    )))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "far fewer than 2^52")]

@@ -1,5 +1,5 @@
 -- What scripts see of Lua. Everything they can reach is the same for all of them, so nothing of it can be changed.
--- Returns a function that runs a script, and the table of its globals.
+-- Returns a function that compiles a script, and one that runs it.
 
 local libraries, log = ...
 local error, math, pcall, rawset, select, setmetatable = error, math, pcall, rawset, select, setmetatable
@@ -48,7 +48,7 @@ function string.find(text, pattern, from, is_plain)
     text, pattern = text_of(text), text_of(pattern)
     from = begin_of(text, from)
     if is_plain or not find(pattern, '[%^%$%*%+%?%.%(%[%%%-]') then
-        return find(text, pattern, from, true)
+        return libraries.search_text(text, pattern, from)
     end
     return search(text, pattern, from, false)
 end
@@ -128,21 +128,56 @@ function string.gsub(text, pattern, by, limit)
     return concat(parts) .. sub(text, at), count
 end
 
--- Without this, nothing would be repeated for a long time.
+-- Repeating an empty text billions of times would take long.
 function string.rep(text, count)
     return text == '' and '' or rep(text, count)
 end
 
 string.gfind = nil
 
--- These write without asking the table.
-for _, name in ipairs({ 'insert', 'remove', 'sort' }) do
-    local change = table[name]
-    table[name] = function(content, ...)
-        if protected[content] then
-            refuse()
+-- Lua does not count the instructions of these functions, so their loops must be short or call a function of ours. A table with
+-- gaps can have a length of billions, although only MAX_LENGTH elements fit into the memory.
+local MAX_LENGTH = 2 ^ 22
+local insert, remove, sort = table.insert, table.remove, table.sort
+
+local function check_changeable(content)
+    -- They write without asking the table.
+    if protected[content] then
+        error('Attempt to modify a readonly table', 2)
+    end
+    if type(content) == 'table' and #content > MAX_LENGTH then
+        error('table is too long', 3)
+    end
+end
+
+function table.insert(content, ...)
+    check_changeable(content)
+    local place = select('#', ...) > 1 and tonumber((...))
+    if place and not (place >= 0 and place <= MAX_LENGTH) then
+        error("bad argument #2 to 'insert' (position out of bounds)", 2)
+    end
+    return insert(content, ...)
+end
+
+function table.remove(content, ...)
+    check_changeable(content)
+    return remove(content, ...)
+end
+
+function table.sort(content, is_less)
+    check_changeable(content)
+    return sort(content, function(a, b)
+        if is_less then
+            return is_less(a, b)
         end
-        return change(content, ...)
+        return a < b
+    end)
+end
+
+for _, name in ipairs({ 'foreach', 'foreachi' }) do
+    local each = table[name]
+    table[name] = function(content, visit)
+        return each(content, function(key, value) return visit(key, value) end)
     end
 end
 
@@ -212,7 +247,7 @@ end
 local globals = {
     assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
     pcall = pcall, rawequal = rawequal, rawget = rawget, select = select, tonumber = tonumber, tostring = tostring,
-    type = type, unpack = unpack, xpcall = xpcall, _VERSION = _VERSION, collectgarbage = collectgarbage,
+    type = type, unpack = unpack, _VERSION = _VERSION,
     string = readonly(string), table = readonly(table), math = readonly(math),
     os = readonly({ clock = os.clock, time = os.time }),
     redis = readonly(redis), cjson = readonly(libraries.cjson), cmsgpack = readonly(libraries.cmsgpack),
@@ -220,6 +255,26 @@ local globals = {
 }
 globals.server = globals.redis
 getmetatable('').__metatable = false
+
+local function handled(handler, is_done, ...)
+    if is_done then
+        return true, ...
+    end
+    return false, (select(2, pcall(handler, (...))))
+end
+
+-- Lua would call the handler from within the check of the time, where no further checks happen.
+function globals.xpcall(call, handler)
+    return handled(handler, pcall(call))
+end
+
+-- The other options would apply to later scripts, too.
+function globals.collectgarbage(option)
+    if option == nil or option == 'collect' or option == 'step' or option == 'count' then
+        return collectgarbage(option)
+    end
+    return 0
+end
 
 function globals.rawset(content, key, value)
     if protected[content] then
@@ -249,12 +304,18 @@ local environment = setmetatable({}, {
 protected[environment] = true
 globals._G = environment
 
-local load_text = loadstring
+-- Compiling can take quadratic time. So Lua gets the text in pieces, and the time is checked in between.
 function globals.loadstring(text, name)
     if type(text) ~= 'string' or text:byte(1) == 27 then
         return nil, 'only text can be loaded'
     end
-    local loaded, reason = load_text(text, name)
+    local given = 0
+    local function next_piece()
+        libraries.check_time()
+        given = given + 1024
+        return sub(text, given - 1023, given)
+    end
+    local loaded, reason = load(next_piece, name or text)
     return loaded and setfenv(loaded, environment), reason
 end
 globals.load = globals.loadstring
@@ -267,4 +328,4 @@ local function run(execute, keys, arguments, script)
     return is_done, result
 end
 
-return run, environment
+return globals.loadstring, run

@@ -5,7 +5,8 @@ use mlua::{Lua, Table, Value};
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 
-use super::engine::MAX_MEMORY;
+use super::engine::one_line;
+use super::limits::{check_size, check_time};
 
 /// How deep a result may be nested.
 const MAX_DEPTH: usize = 100;
@@ -66,6 +67,7 @@ fn collection<'a>(
 ) -> mlua::Result<(Value, &'a [u8])> {
     let table = lua.create_table()?;
     for place in 1..=len {
+        check_time(lua)?;
         let key;
         (key, rest) = to_lua(lua, rest)?;
         match kind {
@@ -88,89 +90,109 @@ fn collection<'a>(
     Ok((Value::Table(outer), rest))
 }
 
-/// Writes the result of a script.
-pub(super) fn push(
-    reply: &mut Reply,
-    value: &Value,
-    resp3: UsesResp3,
-    depth: usize,
-) -> Result<(), CommandError> {
-    if depth > MAX_DEPTH {
-        return Err(CommandError::new("ERR reached lua stack limit"));
-    }
-    if reply.bytes.len() > MAX_MEMORY {
-        return Err(CommandError::new("ERR the result of the script is too long"));
-    }
-    match value {
-        Value::String(text) => reply.bulk(text.as_bytes()),
-        Value::Integer(number) => reply.integer(*number),
-        #[expect(clippy::cast_possible_truncation, reason = "as in Redis, the fraction is dropped")]
-        Value::Number(number) => reply.integer(*number as i64),
-        Value::Boolean(is_true) if resp3.0 && reply.is_resp3 => {
-            reply.bytes.extend_from_slice(if *is_true { b"#t\r\n" } else { b"#f\r\n" });
-        }
-        Value::Boolean(is_true) if resp3.0 || *is_true => reply.integer(i64::from(*is_true)),
-        Value::Table(table) => return push_table(reply, table, resp3, depth),
-        _ => reply.null(),
-    }
-    Ok(())
+/// Why a script has an error as its result.
+pub(super) struct ResultError {
+    pub(super) error: CommandError,
+    /// Whether the script has exceeded a limit.
+    pub(super) is_stopped: bool,
 }
 
-fn push_table(
-    reply: &mut Reply,
-    table: &Table,
+impl From<CommandError> for ResultError {
+    fn from(error: CommandError) -> Self {
+        Self { error, is_stopped: false }
+    }
+}
+
+impl From<mlua::Error> for ResultError {
+    fn from(error: mlua::Error) -> Self {
+        Self { error: format!("ERR {}", one_line(&error.to_string())).into(), is_stopped: true }
+    }
+}
+
+/// Writes the result of a script.
+pub(super) struct ResultWriter<'a> {
+    lua: &'a Lua,
+    reply: &'a mut Reply,
+    /// Where the result begins in the reply.
+    begun: usize,
     resp3: UsesResp3,
-    depth: usize,
-) -> Result<(), CommandError> {
-    let field = |name: &str| table.raw_get::<Value>(name).unwrap_or(Value::Nil);
-    if let Value::String(error) = field("err") {
-        return Err(String::from_utf8_lossy(&error.as_bytes()).into_owned().into());
+}
+
+impl<'a> ResultWriter<'a> {
+    pub(super) fn new(lua: &'a Lua, reply: &'a mut Reply) -> Self {
+        Self { lua, begun: reply.bytes.len(), reply, resp3: UsesResp3::of(lua) }
     }
-    if let Value::String(text) = field("ok") {
-        reply.simple(&String::from_utf8_lossy(&text.as_bytes()).replace(['\r', '\n'], " "));
-        return Ok(());
-    }
-    // Whole numbers arrive as integers.
-    if matches!(field("double"), Value::Number(_) | Value::Integer(_))
-        && let Ok(number) = table.raw_get("double")
-    {
-        reply.float(number);
-        return Ok(());
-    }
-    if let Value::Table(map) = field("map") {
-        let pairs: Vec<(Value, Value)> = map.pairs().flatten().collect();
-        reply.map(pairs.len());
-        for (key, value) in pairs {
-            push(reply, &key, resp3, depth + 1)?;
-            push(reply, &value, resp3, depth + 1)?;
+
+    /// Writes a value that is inside of `depth` tables.
+    pub(super) fn write(&mut self, value: &Value, depth: usize) -> Result<(), ResultError> {
+        let (reply, is_resp3) = (&mut *self.reply, self.resp3.0);
+        if depth > MAX_DEPTH {
+            return Err(CommandError::new("ERR reached lua stack limit").into());
         }
-        return Ok(());
-    }
-    if let Value::Table(set) = field("set") {
-        let keys: Vec<(Value, Value)> = set.pairs().flatten().collect();
-        reply.set(keys.len());
-        return keys.iter().try_for_each(|(key, _)| push(reply, key, resp3, depth + 1));
-    }
-    let mut elements = Vec::new();
-    for place in 1.. {
-        match table.raw_get::<Value>(place).unwrap_or(Value::Nil) {
-            Value::Nil => break,
-            element => elements.push(element),
-        }
-    }
-    reply.array(elements.len());
-    elements.iter().try_for_each(|element| {
-        let begun = reply.bytes.len();
-        push(reply, element, resp3, depth + 1).or_else(|error| {
-            // An error within an array is one of its elements.
-            if depth > MAX_DEPTH / 2 {
-                return Err(error);
+        check_size(reply.bytes.len() - self.begun)?;
+        match value {
+            Value::String(text) => reply.bulk(text.as_bytes()),
+            Value::Integer(number) => reply.integer(*number),
+            #[expect(
+                clippy::cast_possible_truncation,
+                reason = "as in Redis, the fraction is dropped"
+            )]
+            Value::Number(number) => reply.integer(*number as i64),
+            Value::Boolean(is_true) if is_resp3 && reply.is_resp3 => {
+                reply.bytes.extend_from_slice(if *is_true { b"#t\r\n" } else { b"#f\r\n" });
             }
-            reply.bytes.truncate(begun);
-            reply.error(&error);
-            Ok(())
-        })
-    })
+            Value::Boolean(is_true) if is_resp3 || *is_true => reply.integer(i64::from(*is_true)),
+            Value::Table(table) => return self.write_table(table, depth),
+            _ => reply.null(),
+        }
+        Ok(())
+    }
+
+    fn write_table(&mut self, table: &Table, depth: usize) -> Result<(), ResultError> {
+        check_time(self.lua)?;
+        let field = |name: &str| table.raw_get::<Value>(name).unwrap_or(Value::Nil);
+        if let Value::String(error) = field("err") {
+            return Err(CommandError::from(error.to_string_lossy()).into());
+        }
+        if let Value::String(text) = field("ok") {
+            self.reply.simple(&text.to_string_lossy().replace(['\r', '\n'], " "));
+            return Ok(());
+        }
+        // Whole numbers arrive as integers.
+        if matches!(field("double"), Value::Number(_) | Value::Integer(_))
+            && let Ok(number) = table.raw_get("double")
+        {
+            self.reply.float(number);
+            return Ok(());
+        }
+        if let Value::Table(map) = field("map") {
+            let pairs = || map.pairs::<Value, Value>().flatten();
+            self.reply.map(pairs().count());
+            let mut values = pairs().flat_map(<[Value; 2]>::from);
+            return values.try_for_each(|value| self.write(&value, depth + 1));
+        }
+        if let Value::Table(set) = field("set") {
+            let pairs = || set.pairs::<Value, Value>().flatten();
+            self.reply.set(pairs().count());
+            return pairs().try_for_each(|(key, _)| self.write(&key, depth + 1));
+        }
+        let elements = || table.sequence_values::<Value>().flatten();
+        self.reply.array(elements().count());
+        elements().try_for_each(|element| self.write_element(&element, depth + 1))
+    }
+
+    /// An error within an array is one of its elements.
+    fn write_element(&mut self, element: &Value, depth: usize) -> Result<(), ResultError> {
+        let begun = self.reply.bytes.len();
+        match self.write(element, depth) {
+            Err(ResultError { error, is_stopped: false }) if depth <= MAX_DEPTH / 2 + 1 => {
+                self.reply.bytes.truncate(begun);
+                self.reply.error(&error);
+                Ok(())
+            }
+            result => result,
+        }
+    }
 }
 
 /// As `%.17g` writes it.

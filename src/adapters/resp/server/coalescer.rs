@@ -73,6 +73,7 @@ impl Coalescer {
             Err(_) => Ok(ProgramAnswer {
                 reply: Bytes::new(),
                 verdict: Verdict::Partial,
+                last_written: None,
                 wait_times: WaitTimes::default(),
             }),
         }
@@ -113,7 +114,8 @@ async fn carry_out(api: Arc<dyn ClientApi>, waiting: Vec<Waiting>) {
             Ok(answer) if answer.verdict == Verdict::Success => {
                 let replies = JointProgram::split(&answer.reply);
                 for ((_, waiting), reply) in waiting.into_iter().zip(replies) {
-                    waiting.send(Ok(ProgramAnswer { reply, ..answer.clone() })).ok();
+                    // It is not known whose write was the last one.
+                    waiting.send(Ok(ProgramAnswer { reply, last_written: None, ..answer })).ok();
                 }
                 return;
             }
@@ -170,7 +172,7 @@ mod tests {
 
     fn answer(reply: &'static [u8], verdict: Verdict) -> ProgramAnswer {
         let wait_times = WaitTimes::default();
-        ProgramAnswer { reply: Bytes::from_static(reply), verdict, wait_times }
+        ProgramAnswer { reply: Bytes::from_static(reply), verdict, last_written: None, wait_times }
     }
 
     #[tokio::test]

@@ -147,10 +147,13 @@ impl Session {
         let commands = &batch.commands;
         let is_transaction = batch.watched.is_some();
         let replies = if is_transaction { 1 } else { commands.len() };
-        if let Some(key) = batch.last_key(|command| command.has(Flags::WRITES)) {
-            self.last_written = Some(key);
-        }
         let result = self.ask(Arc::clone(&batch)).await;
+        let named = || batch.last_key(|command| command.has(Flags::WRITES));
+        // Scripts and `FLUSHALL` write keys that they do not name.
+        let written = || result.as_ref().ok()?.last_written.clone();
+        let last =
+            if batch.has_scripts() { written().or_else(named) } else { named().or_else(written) };
+        self.last_written = last.or(self.last_written.take());
         let details = match &result {
             Ok(ProgramAnswer { wait_times, .. }) => {
                 RequestDetails { wait_times: *wait_times, ..RequestDetails::default() }

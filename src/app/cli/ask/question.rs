@@ -62,7 +62,7 @@ Examples:
     Add {
         /// The key.
         key: String,
-        /// The value; if it is missing or -, it is read from standard input. Elements of sets have none.
+        /// The value. With -, or with neither a value nor --member, it is read from standard input.
         #[arg(allow_negative_numbers = true)]
         value: Option<String>,
         /// Set this field of a map. Without a value, add this element to a set.

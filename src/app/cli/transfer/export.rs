@@ -144,7 +144,7 @@ async fn export_members(
     key: &JsonBytes<'_>,
     out: &mut (dyn Write + Send),
 ) -> Result<u64, CommandError> {
-    let (mut after, mut exported) = (None, 0);
+    let (mut after, mut exported, mut expires) = (None, 0, None);
     loop {
         let mut body = json!({ "key": key, "limit": BATCH_KEYS });
         if let (Some(after), Some(fields)) = (after, body.as_object_mut()) {
@@ -154,17 +154,21 @@ async fn export_members(
         if page.status == AnswerStatus::Partial {
             return Err(RunError::QuorumMissed(page.message).into());
         }
+        // If the key has expired since the page before, this one is empty and has no expiry.
+        if !page.members.is_empty() {
+            expires = page.expires;
+        }
         for MemberAnswer { member, value } in page.members {
-            let (key, member) = (key.clone(), Some(member));
-            write(&Line { key, member, value, expires: None, ttl_ms: None }, out)?;
+            let (key, member, expires) = (key.clone(), Some(member), expires.clone());
+            write(&Line { key, member, value, expires, ttl_ms: None }, out)?;
             exported = 1;
         }
         if let Some(next) = page.next {
             after = Some(json!(next));
             continue;
         }
-        if page.expires.is_some() && exported > 0 {
-            let (key, expires) = (key.clone(), page.expires);
+        if expires.is_some() {
+            let key = key.clone();
             write(&Line { key, member: None, value: None, expires, ttl_ms: None }, out)?;
         }
         return Ok(exported);

@@ -97,23 +97,23 @@ pub(crate) async fn import(
     // Nobody waits for this thread if the import fails, because it may wait for more input.
     std::thread::spawn(move || report.send(read(lines, &name, &ways)).ok());
     let counting = async {
-        let (mut keys, mut shown) = (0, Instant::now());
+        let (mut lines, mut shown) = (0, Instant::now());
         while let Some(more) = sent.recv().await {
-            keys += more;
+            lines += more;
             if shown.elapsed() >= PROGRESS_INTERVAL {
                 shown = Instant::now();
-                writeln!(io::stderr(), "{keys} keys imported").ok();
+                writeln!(io::stderr(), "{lines} lines imported").ok();
             }
         }
-        keys
+        lines
     };
-    let (sending, keys) = tokio::join!(try_join_all(senders), counting);
+    let (sending, lines) = tokio::join!(try_join_all(senders), counting);
     sending?;
     let expired = reading.await.map_err(|error| RunError::Command(error.to_string()))??;
     let seconds = began.elapsed().as_secs_f64();
-    writeln!(out, "{keys} keys imported in {seconds:.1} s")?;
+    writeln!(out, "{lines} lines imported in {seconds:.1} s")?;
     if expired > 0 {
-        writeln!(out, "{expired} keys skipped: they have expired")?;
+        writeln!(out, "{expired} lines skipped: their keys have expired")?;
     }
     Ok(())
 }
@@ -134,7 +134,8 @@ fn open(file: &Path) -> Result<Lines, RunError> {
 fn read(mut lines: Lines, name: &str, ways: &[mpsc::Sender<Batch>]) -> Result<u64, RunError> {
     let mut batches: Vec<Batch> = ways.iter().map(|_| Batch::default()).collect();
     let (mut line, mut number, mut skipped) = (Vec::new(), 0, 0);
-    let mut wrong = None;
+    // The hash of the key of the line before, and whether all adjacent lines of that key were skipped.
+    let (mut wrong, mut before) = (None, None);
     loop {
         if lines.buffer().is_empty() {
             // More input may take a while, so what is here goes now, if the way is free.
@@ -152,12 +153,16 @@ fn read(mut lines: Lines, name: &str, ways: &[mpsc::Sender<Batch>]) -> Result<u6
         let parsed = match read {
             Ok(0) => break,
             Ok(_) if line.trim_ascii().is_empty() => continue,
-            Ok(_) => operation(&line),
+            Ok(_) => operation(&line, before),
             Err(error) => Err(error.to_string()),
         };
         let (hash, operation, expires) = match parsed {
-            Ok(Some(parsed)) => parsed,
-            Ok(None) => {
+            Ok((hash, Some((operation, expires)))) => {
+                before = Some((hash, false));
+                (hash, operation, expires)
+            }
+            Ok((hash, None)) => {
+                before = Some((hash, before != Some((hash, false))));
                 skipped += 1;
                 continue;
             }
@@ -182,10 +187,10 @@ fn read(mut lines: Lines, name: &str, ways: &[mpsc::Sender<Batch>]) -> Result<u6
     wrong.map_or(Ok(skipped), |wrong| Err(RunError::Command(format!("{wrong}; {AGAIN}"))))
 }
 
-/// A hash of the key, the operation, and when the key expires. `None` if it has expired.
-type Parsed = Option<(u64, String, Option<jiff::Timestamp>)>;
+/// A hash of the key. Unless the line has expired, its operation, and the expiry that this sets.
+type Parsed = (u64, Option<(String, Option<jiff::Timestamp>)>);
 
-fn operation(line: &[u8]) -> Result<Parsed, String> {
+fn operation(line: &[u8], before: Option<(u64, bool)>) -> Result<Parsed, String> {
     let said = |error: serde_json::Error| {
         let said = error.to_string();
         format!("{}; {FORM}", said.split(" at line ").next().unwrap_or_default())
@@ -196,10 +201,14 @@ fn operation(line: &[u8]) -> Result<Parsed, String> {
         expires.parse::<jiff::Timestamp>().map_err(|_| format!("invalid time {expires:?}; {FORM}"))
     };
     let expires = expires.map(time).transpose()?;
-    if expires.is_some_and(|expires| expires <= jiff::Timestamp::now()) {
-        return Ok(None);
-    }
     let hash = xxh3_64(key.as_bytes());
+    // Members that were imported need their expiry even if it has passed, or they would stay for ever.
+    let ends_members = member.is_none() && value.is_none() && before != Some((hash, true));
+    if !ends_members && expires.is_some_and(|expires| expires <= jiff::Timestamp::now()) {
+        return Ok((hash, None));
+    }
+    // Only whole keys expire. A line of its own does that.
+    let expires = expires.filter(|_| member.is_none());
     let ttl_ms = ttl_ms.filter(|_| expires.is_none());
     let call = match (&member, &value) {
         (None, None) if expires.is_none() && ttl_ms.is_none() => {
@@ -209,7 +218,7 @@ fn operation(line: &[u8]) -> Result<Parsed, String> {
         _ => "add",
     };
     let operation = json!({ call: Line { key, member, value, expires: None, ttl_ms } });
-    Ok(Some((hash, operation.to_string(), expires)))
+    Ok((hash, Some((operation.to_string(), expires))))
 }
 
 /// Sends batches one after the other. Operations that a busy node has refused, or that reached too few nodes, are
@@ -279,8 +288,9 @@ mod tests {
 
     #[test]
     fn a_line_becomes_an_operation_with_the_time_that_is_left() {
-        let parsed =
-            |line: &str| operation(line.as_bytes()).map(|parsed| parsed.map(|(_, text, _)| text));
+        let parsed = |line: &str| {
+            operation(line.as_bytes(), None).map(|(_, parsed)| parsed.map(|(text, _)| text))
+        };
         assert_eq!(
             parsed(r#"{"key":"a","value":{"base64":"AA=="},"ttl_ms":5}"#),
             Ok(Some(r#"{"add":{"key":"a","ttl_ms":5,"value":{"base64":"AA=="}}}"#.into()))
@@ -294,7 +304,7 @@ mod tests {
         let past = r#"{"key":"a","value":"v","expires":"2020-01-01T00:00:00Z"}"#;
         assert_eq!(parsed(past), Ok(None));
         let future = r#"{"key":"a","value":"v","expires":"2400-01-01T00:00:00Z"}"#;
-        let (_, text, expires) = operation(future.as_bytes()).unwrap().unwrap();
+        let (text, expires) = operation(future.as_bytes(), None).unwrap().1.unwrap();
         let mut batch = Batch::default();
         batch.push(Operation { line: 1, text, expires });
         let body = String::from_utf8(batch.body(1).to_vec()).unwrap();
