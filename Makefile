@@ -9,6 +9,8 @@ HTTP_PORT ?= 3001
 GRPC_PORT ?= 50071
 RUNS ?= 10
 SECONDS ?= 60
+# Where campaigns write their results, one file each.
+RESULTS ?= docs/results
 
 .PHONY: help
 help: ## List the commands
@@ -107,21 +109,21 @@ redis: ## Redis clients and frameworks, random commands beside redis-server, and
 
 # With redis-server beside it, if that is installed.
 .PHONY: kills
-kills: ## kill -9 under load (KILLS, 500, per policy), and of nodes that join (HANDOVERS, 40), with dated results
-	LALLY_TEST_KILLS=$${KILLS:-500} LALLY_KILLS_RESULT=docs/results/kills-$$(date -u +%F).md \
+kills: ## kill -9 under load (KILLS, 500, per policy), and of nodes that join (HANDOVERS, 40)
+	LALLY_TEST_KILLS=$${KILLS:-500} LALLY_KILLS_RESULT=$(RESULTS)/kills.md \
 		$(CARGO) test --test it -- --nocapture twenty_kills
-	LALLY_TEST_HANDOVERS=$${HANDOVERS:-40} LALLY_HANDOVERS_RESULT=docs/results/handovers-$$(date -u +%F).md \
+	LALLY_TEST_HANDOVERS=$${HANDOVERS:-40} LALLY_HANDOVERS_RESULT=$(RESULTS)/handovers.md \
 		$(CARGO) test --test it -- --nocapture a_kill_while_a_node_joins
 
 # Needs root, e2fsprogs and loop devices; with redis-server beside it, if that is installed.
 .PHONY: power-cuts
-power-cuts: ## Cut the power of an ext4 file system under load (CUTS per policy, 300), with a dated result
-	LALLY_TEST_CUTS=$${CUTS:-300} LALLY_CUTS_RESULT=docs/results/power-cuts-$$(date -u +%F).md \
+power-cuts: ## Cut the power of an ext4 file system under load (CUTS per policy, 300)
+	LALLY_TEST_CUTS=$${CUTS:-300} LALLY_CUTS_RESULT=$(RESULTS)/power-cuts.md \
 		$(CARGO) test --test it -- --nocapture a_power_cut_takes
 
 .PHONY: damage
-damage: ## Damage a log of 64 KiB in every byte and bit, with a dated result
-	LALLY_TEST_DAMAGE=1 LALLY_DAMAGE_RESULT=docs/results/damage-$$(date -u +%F).md \
+damage: ## Damage a log of 64 KiB in every byte and bit
+	LALLY_TEST_DAMAGE=1 LALLY_DAMAGE_RESULT=$(RESULTS)/damage.md \
 		$(CARGO) test --release --test it -- --nocapture a_log_of_64_kib
 
 .PHONY: proto
@@ -135,23 +137,23 @@ golden: ## Write a log and an exchange of the present formats into tests/golden
 
 # Needs strace. See docs/durability.md. LALLY_SYSCALLS_ONLY picks runs by a text in their line.
 .PHONY: syscalls
-syscalls: ## Make every system call on the data directory fail, or kill the node, with a dated result
-	LALLY_SYSCALLS=all LALLY_SYSCALLS_RESULT=docs/results/syscalls-$$(date -u +%F).md \
+syscalls: ## Make every system call on the data directory fail, or kill the node
+	LALLY_SYSCALLS=all LALLY_SYSCALLS_RESULT=$(RESULTS)/syscalls.md \
 		$(CARGO) test --test it -- --nocapture every_system_call_that_fails
 
 # Compares with redis-server if that is installed.
 .PHONY: large-log
-large-log: ## Compact a log of 1,000,000 keys under load, and compare it with Redis, with a dated result
+large-log: ## Compact a log of 1,000,000 keys under load, and compare it with Redis
 	LALLY_TEST_LARGE_LOG=$${KEYS:-1000000} \
-		LALLY_LARGE_LOG_RESULT=docs/results/large-log-$$(date -u +%F).md \
+		LALLY_LARGE_LOG_RESULT=$(RESULTS)/large-log.md \
 		$(CARGO) test --release --test it -- --nocapture a_large_log_is_compacted
 
 # Needs wrk and python3; with redis-server, webdis and etcd-server beside it, if they are installed.
 # See docs/performance.md. OPTIONS, for example: --only small --node-option=--worker-threads=1
 .PHONY: speed
-speed: ## Compare nodes and clusters with the bare HTTP stack in three runs of eight minutes, with a dated result
+speed: ## Compare nodes and clusters with the bare HTTP stack in three runs of eight minutes
 	$(CARGO) build --profile dist --bin lally --example floor
-	bench/speed.py --out docs/results/speed-$$(date -u +%F).md $(OPTIONS)
+	benches/speed.py --out $(RESULTS)/speed.md $(OPTIONS)
 
 .PHONY: paths
 paths: ## How long each path of a request takes
@@ -160,43 +162,44 @@ paths: ## How long each path of a request takes
 # Needs valgrind and python3.
 .PHONY: compare
 compare: ## Compare the instructions that each path takes with revision BASE (main)
-	bench/compare.py --base $(or $(BASE),main) $(OPTIONS)
+	benches/compare.py --base $(or $(BASE),main) $(OPTIONS)
 
 # Needs root and iproute2. See docs/faults.md.
 .PHONY: faults
-faults: ## Five nodes on a failing network: RUNS (10) of SECONDS (60), the result below docs/results
+faults: ## Five nodes on a failing network: RUNS (10) of SECONDS (60)
 	LALLY_NET_RUNS=$(RUNS) LALLY_NET_SECONDS=$(SECONDS) \
-		LALLY_NET_RESULT=docs/results/faults-$$(date -u +%F).md \
+		LALLY_NET_RESULT=$(RESULTS)/faults.md \
 		$(CARGO) test --test it -- --nocapture clients_of_a_cluster_on_a_failing_network
 
 .PHONY: increments
-increments: ## COUNT (1,000,000) increments through three nodes that are killed, with a dated result
+increments: ## COUNT (1,000,000) increments through three nodes that are killed
 	LALLY_TEST_INCREMENTS=$${COUNT:-1000000} \
-		LALLY_INCREMENTS_RESULT=docs/results/increments-$$(date -u +%F).md \
+		LALLY_INCREMENTS_RESULT=$(RESULTS)/increments.md \
 		$(CARGO) test --release --test it -- --nocapture no_increment_is_lost
 
 # Takes 15 minutes and 4 GiB.
 .PHONY: expiry
-expiry: ## Sessions for ten minutes, 1,000,000 keys that expire, pages of 10,000,000 keys, with dated results
-	LALLY_TEST_SESSIONS=600 LALLY_SESSIONS_RESULT=docs/results/sessions-$$(date -u +%F).md \
-		LALLY_TEST_EXPIRING=1000000 LALLY_EXPIRING_RESULT=docs/results/expiring-$$(date -u +%F).md \
-		LALLY_TEST_LISTED=10000000 LALLY_LISTING_RESULT=docs/results/listing-$$(date -u +%F).md \
+expiry: ## Sessions for ten minutes, 1,000,000 keys that expire, pages of 10,000,000 keys
+	LALLY_TEST_SESSIONS=600 LALLY_SESSIONS_RESULT=$(RESULTS)/sessions.md \
+		LALLY_TEST_EXPIRING=1000000 LALLY_EXPIRING_RESULT=$(RESULTS)/expiring.md \
+		LALLY_TEST_LISTED=10000000 LALLY_LISTING_RESULT=$(RESULTS)/listing.md \
 		$(CARGO) test --release --test it -- --nocapture --test-threads 1 \
 		sessions_end_on_time very_many_keys_expire a_listing_finds_every_key
 
 # Needs as many file descriptors as there are connections (ulimit -n 16384). See docs/limits.md.
 .PHONY: hostile
-hostile: ## Test 10,000 connections, 100,000 mutated requests, 10,000,000 wrong Redis commands, and 10,000,000 keys with 256 MiB, with dated results
-	LALLY_TEST_CROWD=$${CROWD:-10000} LALLY_CROWDS_RESULT=docs/results/crowds-$$(date -u +%F).md \
-		LALLY_TEST_MUTATED=$${MUTATED:-100000} LALLY_MUTATED_RESULT=docs/results/mutated-$$(date -u +%F).md \
-		LALLY_TEST_COMMANDS=$${COMMANDS:-10000000} LALLY_COMMANDS_RESULT=docs/results/commands-$$(date -u +%F).md \
-		LALLY_TEST_OFFERED=$${OFFERED:-10000000} LALLY_MEMORY_RESULT=docs/results/memory-$$(date -u +%F).md \
+hostile: ## Test 10,000 connections, 100,000 mutated requests, 10,000,000 wrong Redis commands, and 10,000,000 keys with 256 MiB
+	LALLY_TEST_CROWD=$${CROWD:-10000} LALLY_CROWDS_RESULT=$(RESULTS)/crowds.md \
+		LALLY_TEST_MUTATED=$${MUTATED:-100000} LALLY_MUTATED_RESULT=$(RESULTS)/mutated.md \
+		LALLY_TEST_COMMANDS=$${COMMANDS:-10000000} LALLY_COMMANDS_RESULT=$(RESULTS)/commands.md \
+		LALLY_TEST_OFFERED=$${OFFERED:-10000000} LALLY_MEMORY_RESULT=$(RESULTS)/memory.md \
 		$(CARGO) test --release --test it -- --nocapture idle_and_slow mutated_requests wrong_commands more_keys_than
 
 # Needs a C++ compiler (apt-get install g++), and crates that the product does not. See docs/limits.md.
 .PHONY: fuzz
-fuzz: ## Fuzz all parsers of outside input: TARGET (log, config, bodies, messages, redis; all) for SECONDS (60) each, with a dated result
-	LALLY_FUZZ_RESULT=docs/results/fuzz-$$(date -u +%F).md fuzz/run $(SECONDS) $(TARGET)
+fuzz: ## Fuzz all parsers of outside input: TARGET (log, config, bodies, messages, redis; all) for SECONDS (60) each
+	rm -f $(RESULTS)/fuzz.md
+	LALLY_FUZZ_RESULT=$(RESULTS)/fuzz.md fuzz/run $(SECONDS) $(TARGET)
 
 # Each patch in tests/drill is a bug, with the test that must catch it.
 .PHONY: drill
@@ -241,9 +244,9 @@ console-test: ## Test the web console in Chromium, with real nodes (LALLY_CONSOL
 
 # One seed again, told in full: LALLY_SIM_SEED=n cargo test --test it -- --nocapture one_seed
 .PHONY: sim
-sim: ## Simulations of whole clusters, from seed FIRST on (SEEDS of them), with a dated result
+sim: ## Simulations of whole clusters, from seed FIRST on (SEEDS of them)
 	LALLY_SIM_FIRST=$${FIRST:-1} LALLY_SIM_SEEDS=$${SEEDS:-2000} LALLY_SIM_GRPC_SEEDS=$${GRPC_SEEDS:-100} \
-		LALLY_SIM_RESULT=$(CURDIR)/docs/results/simulation-$$(date -u +%F).md \
+		LALLY_SIM_RESULT=$(RESULTS)/simulation.md \
 		$(CARGO) test --test it -- --nocapture simulation::
 
 # Quorums of two, a node killed in the middle, then every key compared on every node.

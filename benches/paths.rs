@@ -1,7 +1,7 @@
 //! The paths that a request takes, one by one.
 //!
 //! `cargo bench` times them. With `LALLY_COUNT=NAME` and `LALLY_TIMES=N` the program does nothing but
-//! prepare that path and take it so often, for `bench/compare.py` to count instructions with callgrind:
+//! prepare that path and take it so often, for `benches/compare.py` to count instructions with callgrind:
 //! those are steady where times are not.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "a measurement")]

@@ -1,4 +1,4 @@
-//! What campaigns share: their sizes come from the environment, their results go to dated files that
+//! What campaigns share: their sizes come from the environment, their results go to files that
 //! the documentation quotes.
 
 use std::fs;

@@ -235,7 +235,7 @@ pub fn side_by_side(
     })
 }
 
-/// The dated result, in Markdown.
+/// The result, in Markdown.
 pub fn report(title: &str, tallies: &[(Kind, Policy, Tally)], took: Duration) -> String {
     let redis = Redis::version().map(|version| format!(", redis-server {version}"));
     let mut out = format!(

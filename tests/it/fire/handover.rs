@@ -92,7 +92,7 @@ fn a_kill_while_a_node_joins_or_is_given_what_it_missed_loses_nothing() {
     assert!(all_in_time > 0 || rounds.is_none(), "every kill came too late\n{out}");
 }
 
-/// The dated result, in Markdown.
+/// The result, in Markdown.
 fn report(table: &str, took: Duration) -> String {
     format!(
         "# Kills during joins and deliveries, {}\n\nRevision {}, {}, {} cores, {} s. \

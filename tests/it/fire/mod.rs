@@ -7,7 +7,7 @@
 //! of them joins or is given what it missed.
 //!
 //! `cargo test` runs a few rounds, beside `redis-server` if that is installed; `make kills` and
-//! `make power-cuts` run many and write dated results.
+//! `make power-cuts` run many and write results.
 
 mod ballast;
 mod campaign;

@@ -210,7 +210,7 @@ impl Outcome {
     }
 }
 
-/// The dated result of a campaign, in Markdown.
+/// The result of a campaign, in Markdown.
 fn report(outcomes: &[Outcome], time: Duration) -> String {
     let date = results::date();
     let total: usize = outcomes.iter().map(|o| o.history.operations.len()).sum();

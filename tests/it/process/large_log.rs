@@ -3,7 +3,7 @@
 //!
 //! By default there are few keys and no ratio is checked: what is checked then is that nothing is
 //! missing. `make large-log` takes 1,000,000 keys, a release build and `redis-server` if there is
-//! one, and writes a dated result.
+//! one, and writes a result.
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};

@@ -2,7 +2,7 @@
 //! a minute.
 //!
 //! By default there is little load, and no memory or latency is judged. `make expiry` takes a quarter of an hour and
-//! writes dated results.
+//! writes results.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;

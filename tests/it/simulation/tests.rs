@@ -109,7 +109,7 @@ fn many_seeds() {
     let seeds = number("LALLY_SIM_SEEDS").unwrap_or(SEEDS);
     let tally = run_all(first, seeds);
     eprintln!("{}", tally.summary(first, seeds));
-    let result = || format!("# Simulation\n\n{}", tally.summary(first, seeds));
+    let result = || format!("# Simulation, {}\n\n{}", results::date(), tally.summary(first, seeds));
     results::keep("LALLY_SIM_RESULT", result);
     assert!(tally.acknowledged > seeds * 50, "clients got hardly anything done");
     assert!(tally.steps as u64 > seeds * 20, "hardly any key was judged as a register");

@@ -212,7 +212,7 @@ fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> 
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// The dated result, in Markdown.
+/// The result, in Markdown.
 fn report(targets: &[Target], results: &Results, unreached: &[String], jobs: usize) -> String {
     let Results { broken, astray, .. } = results;
     let mut out = format!(

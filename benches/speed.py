@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Measures a node and clusters beside the bare HTTP stack, and writes a dated result.
+"""Measures a node and clusters beside the bare HTTP stack, and writes a result.
 
-    bench/speed.py [--runs 3] [--only SECTION ...] [--out docs/results/speed-DATE.md]
+    benches/speed.py [--runs 3] [--only SECTION ...] [--out docs/results/speed.md]
 
 Every contender of a section is started once; then, round by round, each gets a short slice of load
 in turn. So a ratio of two of them holds even when the machine gets slower or faster meanwhile, which
@@ -31,7 +31,7 @@ import urllib.error
 import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-LOAD = ROOT / "bench" / "load.lua"
+LOAD = ROOT / "benches" / "load.lua"
 TICKS = os.sysconf("SC_CLK_TCK")
 SMALL = 100  # Bytes of a value, unless it is the size that is measured.
 CONNECTIONS = 64

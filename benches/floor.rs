@@ -1,5 +1,5 @@
 //! What this HTTP stack costs without a database: a bare axum handler that reads the same JSON, writes
-//! the same JSON, and does nothing else. `bench/speed.py` measures Lally against it.
+//! the same JSON, and does nothing else. `benches/speed.py` measures Lally against it.
 //!
 //! Usage: `floor ADDR [VALUE_BYTES]`; `/get` answers with a value of so many bytes, without it with null.
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Measures Lally's Redis port beside redis-server, and writes a dated result.
+"""Measures Lally's Redis port beside redis-server, and writes a result.
 
-    bench/redis.py [--runs 3] [--only PART-OF-A-ROW ...] [--out docs/results/redis-DATE.md]
+    benches/redis.py [--runs 3] [--only PART-OF-A-ROW ...] [--out docs/results/redis.md]
 
 The method is that of speed.py. Both servers run at the same time, and each gets a short slice of load
 in turn. The figure is the median of the ratios within the rounds. GET and SET compare the CPU time per
@@ -12,7 +12,7 @@ has it in the package valkey-server. With --memtier, memtier_benchmark makes all
 
 To profile Lally with perf, keep it under load for a while:
 
-    bench/redis.py --profile-only GET --pipeline 16 --slice 30
+    benches/redis.py --profile-only GET --pipeline 16 --slice 30
 """
 
 import argparse

@@ -2,7 +2,7 @@
 """Has a path become slower? Counts the instructions of each path of benches/paths.rs, here and at
 another revision, and fails if one takes a tenth more.
 
-    bench/compare.py [--base main] [--most 1.10] [--only NAME ...]
+    benches/compare.py [--base main] [--most 1.10] [--only NAME ...]
 
 Instructions are counted by callgrind: they hardly differ from run to run, as times do. A path is
 taken so often and twice as often: the difference is without its preparation.
