@@ -26,7 +26,6 @@ mod fixture;
 mod node;
 mod parts;
 mod peer_service;
-mod shutdown;
 mod status;
 
 pub use coordinator::Coordinator;

@@ -303,10 +303,11 @@ fn votes(round: &ClockRound<'_>) -> Vec<Vote> {
     others.chain(own).collect()
 }
 
-/// If a joined member takes part, the clocks of joining nodes have no vote. `own` is the reading of this node
-/// and whether this node has joined.
+/// If a joined member takes part, the clocks of joining nodes have no vote. `own` is the reading of this node,
+/// and `is_member` says whether it has joined.
 pub fn exclude_joining_members(
-    (own, is_member): (&mut ClockReading, bool),
+    own: &mut ClockReading,
+    is_member: bool,
     samples: &mut [ClockSample],
     has_joined: impl Fn(NodeId) -> bool,
 ) {
@@ -348,7 +349,7 @@ mod tests {
             let peer = NodeId::new(2);
             let mut samples =
                 [ClockSample { peer, node_ns: 0, system_ns: 0, error_ns: 0, settled_for }];
-            exclude_joining_members((&mut own, me), &mut samples, |_| other);
+            exclude_joining_members(&mut own, me, &mut samples, |_| other);
             let counts = (own.settled_for.is_some(), samples[0].settled_for.is_some());
             assert_eq!(counts, (mine_counts, others_counts), "{me} {other}");
         }

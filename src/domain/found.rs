@@ -110,7 +110,7 @@ impl Life {
 
     /// Whether this follows the life `before` without a gap, so that the same parts are alive. A lifetime can name the
     /// horizon as the end of an earlier life although there was none (see [`KeyState::life_before`](super::KeyState::life_before)).
-    pub fn continues(&self, before: Self, (now, horizon): (Timestamp, Timestamp)) -> bool {
+    pub fn continues(&self, before: Self, now: Timestamp, horizon: Timestamp) -> bool {
         let is_same_life =
             self.after == before.after || self.after.max(before.after) <= Some(horizon);
         is_same_life && before.until.is_none_or(|until| now < until)

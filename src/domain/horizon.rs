@@ -72,7 +72,8 @@ impl Evidence {
     /// with one of these members is missing.
     pub fn propose(
         &self,
-        (uptime, now): (Duration, Timestamp),
+        uptime: Duration,
+        now: Timestamp,
         grace_ns: u64,
         members: &BTreeMap<NodeId, u64>,
     ) -> Option<Proposal> {
@@ -190,7 +191,7 @@ mod tests {
                     }
                 }
                 let now = at(1_007);
-                let proposal = evidence.propose((up(1_007), now), 5 * SECOND, &generations);
+                let proposal = evidence.propose(up(1_007), now, 5 * SECOND, &generations);
                 let expected = (compared.len() as u64 == others).then(|| {
                     let oldest = compared.values().copied().min().unwrap_or(1_007);
                     at((oldest - 10).min(1_002))
@@ -204,8 +205,10 @@ mod tests {
     fn a_horizon_stays_behind_the_grace_and_is_never_the_beginning_of_time() {
         let nobody = BTreeMap::new();
         let now = |seconds| (up(seconds), at(seconds));
-        let horizon =
-            |seconds| Evidence::default().propose(now(seconds), GRACE, &nobody).map(|p| p.horizon);
+        let horizon = |seconds| {
+            let (uptime, now) = now(seconds);
+            Evidence::default().propose(uptime, now, GRACE, &nobody).map(|p| p.horizon)
+        };
         assert_eq!(horizon(1_000), Some(at(900)));
         assert_eq!(horizon(100), None);
         assert_eq!(horizon(5), None);
@@ -217,8 +220,7 @@ mod tests {
         evidence.record(id(2), equal(1, 1_000));
         evidence.invalidate_comparisons(up(1_000));
         evidence.invalidate_comparisons(up(999));
-        let now = (up(2_000), at(2_000));
-        assert_eq!(evidence.propose(now, GRACE, &[(id(2), 1)].into()), None);
+        assert_eq!(evidence.propose(up(2_000), at(2_000), GRACE, &[(id(2), 1)].into()), None);
     }
 
     /// The clock is corrected between the comparison and the proposal, which is ten seconds later.
@@ -227,7 +229,7 @@ mod tests {
         let mut evidence = Evidence::default();
         evidence.record(id(2), equal(1, 1_000));
         for (now, horizon) in [(1_010, 990), (5_000, 990), (900, 880)] {
-            let proposal = evidence.propose((up(1_010), at(now)), 0, &[(id(2), 1)].into());
+            let proposal = evidence.propose(up(1_010), at(now), 0, &[(id(2), 1)].into());
             assert_eq!(proposal.map(|p| p.horizon), Some(at(horizon)));
         }
     }

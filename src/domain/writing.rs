@@ -47,7 +47,8 @@ impl KeyState {
     /// life at the next start. It ended before the oldest entry and before the horizon.
     pub fn life_before(
         &self,
-        (now, horizon): (Timestamp, Timestamp),
+        now: Timestamp,
+        horizon: Timestamp,
         oldest: impl FnOnce() -> Option<Timestamp>,
     ) -> Option<Timestamp> {
         let known = self.life().end_before(now);
@@ -63,7 +64,8 @@ impl KeyState {
     pub fn is_from_ended_life(
         &self,
         held: &KeyedEntry,
-        (now, horizon): (Timestamp, Timestamp),
+        now: Timestamp,
+        horizon: Timestamp,
     ) -> bool {
         let time = held.effective_time();
         if time > horizon || held.entry.part() != Part::Own || held.entry.is_tombstone() {

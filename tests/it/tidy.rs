@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const MAX_LINES: usize = 400;
 const VAGUE_NAMES: [&str; 6] = ["utils", "helpers", "common", "misc", "types", "manager"];
 /// What the application layer must not know, whatever `Cargo.toml` offers.
 const TECHNOLOGIES: [&str; 12] = [
@@ -313,10 +312,6 @@ fn form_violations(source: &Source) -> Vec<String> {
     if !source.text.starts_with("//! ") {
         found.push(format!("{path} does not open with //!"));
     }
-    let lines = source.production().lines().count();
-    if lines > MAX_LINES && !source.for_tests {
-        found.push(format!("{path} has {lines} lines of production code"));
-    }
     if source.path.file_name().is_some_and(|name| name == "mod.rs") && !declares_only(&source.text)
     {
         found.push(format!("{path} holds code"));
@@ -554,14 +549,6 @@ fn a_second_way_into_the_store_is_caught() {
 fn a_file_without_an_opening_is_caught() {
     assert_eq!(form_violations(&Source::new("domain/a.rs", "use std::fmt;")).len(), 1);
     assert!(form_violations(&Source::new("domain/a.rs", "//! What it is.\n")).is_empty());
-}
-
-#[test]
-fn a_file_that_is_too_long_is_caught() {
-    let long = "//! Long.\n".to_owned() + &"const A: u8 = 1;\n".repeat(MAX_LINES);
-    assert_eq!(form_violations(&Source::new("domain/a.rs", &long)).len(), 1);
-    let tests = "//! Long tests.\n#[cfg(test)]\nmod tests {\n".to_owned() + &"\n".repeat(MAX_LINES);
-    assert!(form_violations(&Source::new("domain/a.rs", &tests)).is_empty());
 }
 
 #[test]

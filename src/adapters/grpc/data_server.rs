@@ -77,7 +77,8 @@ enum Kind {
 impl DataServer {
     pub(crate) fn new(
         replica: Arc<dyn ReplicaApi>,
-        (caller, requests): (Option<NodeId>, Streaming<RequestBatch>),
+        caller: Option<NodeId>,
+        requests: Streaming<RequestBatch>,
         tasks: TaskTracker,
         stop: CancellationToken,
     ) -> Self {

@@ -241,8 +241,9 @@ impl Peer for Service {
     ) -> Result<Response<Self::DataStream>, Status> {
         self.handshake.check(request.metadata())?;
         let (replica, tasks) = (Arc::clone(&self.replica), self.tasks.clone());
-        let from = (caller(request.metadata()), request.into_inner());
-        let answers = DataServer::new(replica, from, tasks, self.stop.clone());
+        let from = caller(request.metadata());
+        let answers =
+            DataServer::new(replica, from, request.into_inner(), tasks, self.stop.clone());
         Ok(Response::new(Box::pin(answers.into_stream())))
     }
 

@@ -46,7 +46,8 @@ impl ClockSkew {
     pub(crate) fn new(
         members: Arc<Members>,
         transport: Arc<dyn PeerTransport>,
-        (clock, hlc): (Arc<NodeClock>, Arc<DurableHybridClock>),
+        clock: Arc<NodeClock>,
+        hlc: Arc<DurableHybridClock>,
         corrector: ClockCorrector,
         max_drift: Duration,
     ) -> Self {
@@ -78,7 +79,7 @@ impl ClockSkew {
             }
             let mut own = self.clock.reading();
             let has_joined = |id| view.get(id).is_some_and(|member| member.phase == Phase::Joined);
-            exclude_joining_members((&mut own, view.has_joined()), &mut samples, has_joined);
+            exclude_joining_members(&mut own, view.has_joined(), &mut samples, has_joined);
             let is_alone = view.others().all(|(member, _)| member.is_forgotten());
             let correction = discipline.correct(&ClockRound {
                 me: view.me().id,

@@ -159,12 +159,12 @@ async fn start(config: Config, reloading: Reloading) -> Result<Running, RunError
     tracing::info!(version = %env!("CARGO_PKG_VERSION"), "starting");
     let addresses = Addresses::open(&config).await?;
     raise_limit(config.max_connections.saturating_add(config.limits.max_peer_connections));
-    let guards = read_files(&config)?;
-    guards.0.report(&config);
+    let (credentials, hooks) = read_files(&config)?;
+    credentials.report(&config);
     let storage = Storage::open(&config).await?;
     tracing::info!(path = %config.data_dir.display(), "data directory");
     report_memory(&config);
-    Running::start(&config, addresses, guards, storage, reloading).await
+    Running::start(&config, addresses, credentials, hooks, storage, reloading).await
 }
 
 /// Whether the node leaves the cluster when it stops.
@@ -192,7 +192,8 @@ impl Running {
     async fn start(
         config: &Config,
         addresses: Addresses,
-        (credentials, hooks): (Credentials, HookPlan),
+        credentials: Credentials,
+        hooks: HookPlan,
         storage: Storage,
         reloading: Reloading,
     ) -> Result<Self, RunError> {

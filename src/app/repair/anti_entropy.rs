@@ -305,8 +305,9 @@ impl AntiEntropy {
         let own_keys = self.exchange_context.scans.keys_in(store, buckets.clone()).await;
         let theirs = self.members.peer_states().horizon_of(peer.id);
         let is_certified = theirs > Timestamp::ZERO && theirs >= self.members.horizon();
-        let horizons = (peer_horizon, is_certified);
-        Exchange::new(&self.exchange_context, peer, own_keys, horizons).run(&buckets).await
+        Exchange::new(&self.exchange_context, peer, own_keys, peer_horizon, is_certified)
+            .run(&buckets)
+            .await
     }
 
     /// Returns whether every comparison succeeded.

@@ -92,7 +92,8 @@ impl<'a> Exchange<'a> {
         from: &'a ExchangeContext,
         peer: &'a Peer,
         own_keys: Vec<Key>,
-        (peer_horizon, is_peer_certified): (Option<Timestamp>, bool),
+        peer_horizon: Option<Timestamp>,
+        is_peer_certified: bool,
     ) -> Self {
         Self {
             from,
@@ -431,7 +432,7 @@ mod tests {
         let buckets: BucketSet = own_keys.iter().map(Bucket::of).collect();
         let peer_horizon = peer_horizon.map(Timestamp::from_nanos);
         let moved =
-            Exchange::new(&sides, &peer, own_keys, (peer_horizon, false)).run(&buckets).await?;
+            Exchange::new(&sides, &peer, own_keys, peer_horizon, false).run(&buckets).await?;
         let counts = *sides.counts.lock();
         Ok((moved, counts))
     }

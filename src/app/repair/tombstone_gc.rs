@@ -103,8 +103,8 @@ impl TombstoneGc {
             return;
         }
         let evidence = self.anti_entropy.evidence();
-        let now = (self.clock.uptime(), self.clock.now());
-        let proposal = evidence.propose(now, nanos(self.grace), &members);
+        let (uptime, now) = (self.clock.uptime(), self.clock.now());
+        let proposal = evidence.propose(uptime, now, nanos(self.grace), &members);
         // There is none if a member has restarted since it was compared.
         let Some(proposal) = proposal.filter(|p| self.advances_horizon_enough(p.horizon)) else {
             return;

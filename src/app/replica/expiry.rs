@@ -47,7 +47,8 @@ impl Expiries {
         &self,
         key: &Key,
         previous: &KeyState,
-        (store, now): (&Arc<dyn Store>, Timestamp),
+        store: &Arc<dyn Store>,
+        now: Timestamp,
     ) {
         let whole = key.whole();
         let Some(until) = store.read(&whole).until() else { return };
@@ -88,7 +89,7 @@ impl Replica {
 
     /// Whether a lifetime that has arrived only changes when the key expires, and not which members it has.
     pub(super) fn only_extends(&self, key: &Key, previous: &KeyState) -> bool {
-        self.store().read(key).life().continues(previous.life(), (self.hlc.now(), self.horizon()))
+        self.store().read(key).life().continues(previous.life(), self.hlc.now(), self.horizon())
     }
 
     /// Notes when a key expires, after an entry of it has arrived.
@@ -98,7 +99,7 @@ impl Replica {
             // The key may have been extended while this was written to the log.
             self.store().change(&key.whole(), &KeyChange::Lose { after: now });
         }
-        self.expiries.note(key, previous, (self.store(), now));
+        self.expiries.note(key, previous, self.store(), now);
     }
 
     /// Frees the values of expired keys for as long as the node runs.

@@ -3,7 +3,6 @@
 //! Writes from clients, peers, repairs and the log all go through [`Replica`](replica::Replica).
 
 pub(crate) mod certification;
-mod corrections;
 pub(crate) mod expiry;
 pub(crate) mod fence;
 pub(crate) mod in_flight;
@@ -11,5 +10,4 @@ pub(crate) mod missed_entries;
 pub(crate) mod replay;
 pub(crate) mod replica;
 pub(crate) mod slow_calls;
-mod views;
 pub(crate) mod write_batch;

@@ -67,7 +67,7 @@ impl LogReplay {
         let Merged::Applied { previous } = self.store.merge(write) else { return };
         if expires || previous.lifetime.is_some() {
             // Nothing has expired as far as is known. The clock is only right later.
-            self.expiries.note(&key, &previous, (&self.store, Timestamp::ZERO));
+            self.expiries.note(&key, &previous, &self.store, Timestamp::ZERO);
         }
         if let (Some((_, resumption)), Some(write)) = (told, copy) {
             resumption.tell(&write);
@@ -107,7 +107,7 @@ impl ReplayVisitor for LogReplay {
             LogRecord::Restamped { key, version, timestamp } => {
                 let previous = self.store.read(&key);
                 self.store.change(&key, &KeyChange::Restamp(version, timestamp));
-                self.expiries.note(&key, &previous, (&self.store, Timestamp::ZERO));
+                self.expiries.note(&key, &previous, &self.store, Timestamp::ZERO);
             }
         }
     }

@@ -18,11 +18,12 @@ use crate::app::runtime::lifecycle::Lifecycle;
 use crate::app::runtime::store_scans::StoreScans;
 use crate::app::watching::feed::ChangeFeed;
 use crate::domain::{
-    Arrival, BucketSet, Cursor, Entry, Key, KeyPage, KeyState, KeyedEntry, NodeId, Part,
-    ReadTarget, Timestamp,
+    Arrival, BucketSet, ClockError, Content, Cursor, Entry, Key, KeyChange, KeyPage, KeyState,
+    KeyType, KeyedEntry, MemoryLimit, NodeId, Part, ReadTarget, ShareId, Timestamp, Value, Version,
 };
 use crate::ports::{
-    ApplyError, LogError, LogRecord, Merged, OpLog, Origin, Replayed, Store, WriteReply,
+    ApplyError, ClientError, Clock, LogError, LogRecord, Merged, OpLog, Origin, Refusal, Replayed,
+    Store, WriteReply,
 };
 
 use super::expiry::Expiries;
@@ -31,6 +32,18 @@ use super::in_flight::InFlightChanges;
 use super::missed_entries::MissedEntries;
 use super::replay::LogReplay;
 use super::write_batch::WriteBatch;
+
+/// The maximum number of members of a key. While a key is removed or expires, the keys in its table wait. With so many
+/// members, that takes about half a second.
+const MAX_MEMBERS: usize = if cfg!(test) { 100 } else { 1_000_000 };
+
+/// An entry from a clock that was ahead.
+pub(crate) struct FutureEntry {
+    key: Key,
+    version: Version,
+    /// See [`KeyState::earliest_time`].
+    earliest: Timestamp,
+}
 
 /// How long it took to apply writes here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -371,6 +384,190 @@ impl Replica {
             Merged::Superseded { by } => WriteReply::Superseded { by },
         }
     }
+
+    /// What a key is here, if it lives.
+    pub(crate) fn key_type(&self, key: &Key) -> Option<KeyType> {
+        self.key_type_at(key, self.hlc.now())
+    }
+
+    /// The same for this time.
+    pub(crate) fn key_type_at(&self, key: &Key, now: Timestamp) -> Option<KeyType> {
+        let key = key.whole();
+        if self.view(&key.clone().into()).found(&key, || now).is_some() {
+            return Some(KeyType::Value);
+        }
+        self.store().live_member(&key, now).map(|value| KeyType::of_member(&value))
+    }
+
+    /// Refuses a call for the value of a key that has members, and a call for a member of a key that holds something else,
+    /// or members of another kind than `expected`.
+    pub(crate) fn check_type(&self, cell: &Key, expected: Option<KeyType>) -> Result<(), Refusal> {
+        let is_right = match self.key_type(cell) {
+            None => true,
+            Some(KeyType::Value) => !cell.is_part(),
+            Some(found) => cell.is_part() && expected.is_none_or(|expected| expected == found),
+        };
+        if is_right { Ok(()) } else { Err(Refusal::WrongType) }
+    }
+
+    /// Refuses a new member if the key has as many as it may have.
+    pub(crate) fn check_member_count(&self, member: &Key) -> Result<(), Refusal> {
+        let is_full = || self.store().live_parts(&member.whole()) >= MAX_MEMBERS;
+        let is_refused = member.is_part() && self.read(member).own.is_none() && is_full();
+        if is_refused { Err(Refusal::TooManyMembers) } else { Ok(()) }
+    }
+
+    /// Checks whether the key may have another member, and whether there is memory for a value. Writes in flight are not
+    /// counted, so together they may exceed the limit.
+    pub(crate) fn check_memory(
+        &self,
+        key: &Key,
+        content: &Content,
+        limit: MemoryLimit,
+    ) -> Result<(), ClientError> {
+        self.check_member_count(key)?;
+        if limit == MemoryLimit::NONE {
+            return Ok(());
+        }
+        let used = self.store().stats().memory_bytes;
+        let check = |held: Option<Entry>| limit.check_growth(used, key, held.as_ref(), content);
+        // What the write replaces only matters near the limit.
+        let admitted = check(None).or_else(|_| check(self.read(key).own));
+        admitted.map_err(|full| ClientError::MemoryFull { max_memory: full.limit_bytes })
+    }
+
+    /// See [`KeyState::is_from_ended_life`].
+    pub(crate) fn is_from_ended_life(&self, ours: &KeyedEntry) -> bool {
+        self.read(&ours.key.whole()).is_from_ended_life(ours, self.hlc.now(), self.horizon())
+    }
+
+    /// See [`KeyState::life_before`]. `state` is what is held of the key.
+    pub(crate) fn life_before(&self, key: &Key, state: &KeyState) -> Option<Timestamp> {
+        let now = self.hlc.now();
+        state.life_before(now, self.horizon(), || {
+            let (mut oldest, mut after) = (state.oldest(now), None);
+            loop {
+                let key = key.clone();
+                let page = self.view(&ReadTarget::Members { key, after, limit: usize::MAX });
+                oldest = oldest.into_iter().chain(page.oldest(now)).min();
+                after = page.through;
+                if after.is_none() {
+                    return oldest;
+                }
+            }
+        })
+    }
+
+    /// If nothing in a key is alive: [`KeyState::new_life`]. `state` is what is held of the key or a member.
+    pub(crate) fn new_lifetime(&self, key: &Key, state: &KeyState) -> Option<Value> {
+        state.new_life(self.hlc.now()).filter(|_| self.key_type(key).is_none())
+    }
+
+    /// What a removal of this key or member removes here.
+    pub(crate) fn removable(&self, key: &Key) -> Option<Entry> {
+        let state = self.view(&key.clone().into());
+        let newest = state.entries().map(|entry| entry.version).max();
+        let version = newest.unwrap_or(Version::new(Timestamp::ZERO, self.hlc.node()));
+        if let Some(found) = state.found(key, || self.hlc.now()) {
+            return Some(Entry::live(version, found.value));
+        }
+        if !key.is_part() && self.key_type(key).is_some() {
+            return Some(Entry::live(version, Value::nothing()));
+        }
+        newest.map(Entry::tombstone)
+    }
+
+    /// Removes these versions, durably.
+    pub(crate) async fn expunge(&self, versions: &[(Key, Version)]) -> Result<(), LogError> {
+        let record = |(key, version): &(Key, Version)| LogRecord::Expunged {
+            key: key.clone(),
+            version: *version,
+        };
+        let _change = self.in_flight.begin();
+        self.log.append(&versions.iter().map(record).collect::<Vec<_>>()).await?;
+        for (key, version) in versions {
+            self.store.change(key, &KeyChange::Expunge(*version));
+            self.feed.note(key, || true);
+        }
+        Ok(())
+    }
+
+    /// Finds out how far an entry may move back, if timestamps up to `latest` stay.
+    pub(crate) fn future_entry(&self, key: &Key, entry: Entry, latest: Timestamp) -> FutureEntry {
+        let wrong = KeyedEntry::new(key.clone(), entry);
+        let earliest = self.view(&key.cell().into()).earliest_time(&wrong, latest);
+        FutureEntry { key: wrong.key, version: wrong.entry.version, earliest }
+    }
+
+    /// Corrects the timestamps of these entries, durably. An entry that is still in the future would cover corrected ones,
+    /// so it must come before them.
+    pub(crate) async fn restamp(
+        &self,
+        entries: &[FutureEntry],
+        error: &ClockError,
+    ) -> Result<(), LogError> {
+        let _change = self.in_flight.begin();
+        let mut records = Vec::new();
+        for &FutureEntry { ref key, version, earliest } in entries {
+            let (key, held) = (key.clone(), self.store.read(key));
+            let Some(wrong) = held.entry_with(version) else { continue };
+            let mut right = error.corrected_entry(wrong);
+            let timestamp = right.version.timestamp.max(earliest);
+            right.version.timestamp = timestamp;
+            if !key.is_part() && right == wrong.restamped(timestamp) {
+                records.push(LogRecord::Restamped { key, version, timestamp });
+                continue;
+            }
+            // It enters again like an entry that has just arrived. If it is a part, its key may cover it now.
+            records.push(LogRecord::Expunged { key: key.clone(), version });
+            let key = match key.share().filter(|share| share.begun > timestamp) {
+                None => key,
+                // When a share was begun is a part of its key. If several nodes moved it, each by its own estimate, it
+                // would count more than once. So the others get it from the node that counts in it.
+                Some(share) if share.node != self.hlc.node() => continue,
+                Some(share) => {
+                    let begun = error.corrected(share.begun).max(earliest);
+                    key.cell().with_share(ShareId { begun, ..share })
+                }
+            };
+            records.push(LogRecord::Write(KeyedEntry::new(key, right)));
+        }
+        if records.is_empty() {
+            return Ok(());
+        }
+        self.log.append(&records).await?;
+        for record in records {
+            self.apply_correction(record);
+        }
+        // Only this node has them with these timestamps.
+        self.fence.invalidate_comparisons(self.hlc.time().uptime());
+        Ok(())
+    }
+
+    /// Changes the store as a replay of this record would.
+    fn apply_correction(&self, record: LogRecord) {
+        let note_expiry = |key: &Key, previous: &KeyState| {
+            if !key.is_part() {
+                self.expiries.note(key, previous, &self.store, self.hlc.now());
+            }
+        };
+        match record {
+            LogRecord::Restamped { key, version, timestamp } => {
+                let previous = self.store.read(&key);
+                self.store.change(&key, &KeyChange::Restamp(version, timestamp));
+                note_expiry(&key, &previous);
+            }
+            LogRecord::Expunged { key, version } => {
+                self.store.change(&key, &KeyChange::Expunge(version));
+            }
+            LogRecord::Write(write) => {
+                let (key, previous) = (write.key.clone(), self.store.read(&write.key));
+                self.put(write);
+                note_expiry(&key, &previous);
+            }
+            LogRecord::ClockBound(_) | LogRecord::Horizon(_) => {}
+        }
+    }
 }
 
 /// How an entry enters this node.
@@ -400,7 +597,7 @@ mod tests {
 
     use super::*;
     use crate::app::fixture::{Fixture, key, live, version};
-    use crate::ports::MockOpLog;
+    use crate::ports::{MockOpLog, RequestOptions};
 
     #[tokio::test]
     async fn the_removals_of_a_batch_are_taken_although_the_disk_has_no_space_for_its_values() {
@@ -447,5 +644,21 @@ mod tests {
             assert_eq!(replies, [Err(ApplyError::Log(LogError::DiskFull))]);
             assert_eq!(node.held("k"), None);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_key_with_as_many_members_as_it_may_have_takes_changes_but_no_more_members() {
+        let node = Fixture::with_peers([]).build();
+        let (client, options) = (node.client(), RequestOptions::default());
+        let member = |number: usize| key("set").with_member(number.to_string()).unwrap();
+        let add = |number| client.add(member(number), Value::nothing(), options);
+        for number in 0..100 {
+            add(number).await.unwrap();
+        }
+        let refused = ClientError::Refused(Refusal::TooManyMembers);
+        assert_eq!(add(100).await.unwrap_err(), refused);
+        add(99).await.unwrap();
+        client.remove(member(0), options).await.unwrap();
+        add(100).await.unwrap();
     }
 }

@@ -38,7 +38,7 @@ impl SlowCalls {
             // One line for each trace, or one for all writes if there is none.
             let of_each = traces.iter().map(|(_, trace)| Some(*trace));
             for trace in of_each.chain(traces.is_empty().then_some(None)) {
-                self.tell(("write", replies.len()), caller, trace, took);
+                self.tell("write", replies.len(), caller, trace, took);
             }
         }
         for (place, trace) in traces {
@@ -59,7 +59,7 @@ impl SlowCalls {
     /// A read was answered. Only its wait counts, because the read itself takes no time.
     pub(crate) fn note_read(&self, caller: Caller, trace: Option<TraceContext>) {
         if self.is_slow(caller.waited) {
-            self.tell(("read", 1), caller, trace, ApplyTimes::default());
+            self.tell("read", 1, caller, trace, ApplyTimes::default());
         }
     }
 
@@ -69,7 +69,8 @@ impl SlowCalls {
 
     fn tell(
         &self,
-        (call, batch_size): (&str, usize),
+        call: &str,
+        batch_size: usize,
         caller: Caller,
         trace: Option<TraceContext>,
         took: ApplyTimes,

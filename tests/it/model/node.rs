@@ -212,13 +212,13 @@ pub fn compare(nodes: &mut [Node], pair: (usize, usize), wall: u64) {
         [(pair.0, pair.1, &ours, &theirs), (pair.1, pair.0, &theirs, &ours)]
     {
         let held = nodes[from].registers();
-        let times = (at(nodes[from].clock.max(wall)), nodes[from].horizon);
+        let (now, horizon) = (at(nodes[from].clock.max(wall)), nodes[from].horizon);
         let is_certified = nodes[to].horizon >= nodes[from].horizon;
         for (register, entry) in held {
             let (ours, theirs) = (prints.get(&register), others.get(&register));
             let held = KeyedEntry::new(register.0, entry);
             let is_forgotten = is_certified && theirs.is_none();
-            if is_forgotten && nodes[from].state.is_from_ended_life(&held, times) {
+            if is_forgotten && nodes[from].state.is_from_ended_life(&held, now, horizon) {
                 nodes[from].expunge(held.key, held.entry.version);
             } else if ours != theirs {
                 nodes[to].receive(held, wall);

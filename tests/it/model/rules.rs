@@ -22,7 +22,7 @@ fn write(node: &mut Node, second: u64, key: Key, value: Option<Value>) -> KeyedE
 /// As `/expire` does.
 fn expire(node: &mut Node, second: u64, until: Option<u64>) -> KeyedEntry {
     let (now, state) = (at(second * SECOND), &node.state);
-    let after = state.life_before((now, node.horizon), || state.oldest(now));
+    let after = state.life_before(now, node.horizon, || state.oldest(now));
     let until = until.map(|until| at(until * SECOND));
     write(node, second, key(), Some(Value::later_lifetime(after, until)))
 }

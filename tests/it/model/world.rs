@@ -331,7 +331,7 @@ impl World {
         let parts = state.parts.iter().filter(|(part, _)| part.share().is_none());
         let members = parts.filter(|(_, entry)| entry.value().is_some());
         let members = members.map(|(member, entry)| (member.clone(), entry.version));
-        let after = state.life_before((now, self.nodes[node].horizon), || state.oldest(now));
+        let after = state.life_before(now, self.nodes[node].horizon, || state.oldest(now));
         let lifetime = Value::later_lifetime(after, until);
         let extended = Extended {
             dead_members: members.filter(|(member, _)| !living.contains_key(member)).collect(),

@@ -1,7 +1,6 @@
 //! Appending: records are queued, written in batches, and synced to disk.
 
 pub(crate) mod batch;
-pub(crate) mod disk_check;
 pub(crate) mod fsync_policy;
 pub(crate) mod group_commit;
 pub(crate) mod queue;

@@ -16,7 +16,7 @@ use super::batch::{Batch, ResultReceiver, ResultSender};
 use super::group_commit::GroupCommit;
 use super::rotation::{OpenSegment, Rotation, SEGMENT_BYTES, SegmentStart};
 
-/// How often the thread of the writer [checks the disk](super::disk_check).
+/// How often the thread of the writer [checks the disk](super::shared::Shared::check_disk).
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// With `everysec`, this much data is synced at once, not after a second. The sync at the end of a segment holds up all

@@ -201,7 +201,7 @@ impl Shared {
         let mut state = self.state();
         let now = Instant::now();
         let lags = self.lags(&state, now);
-        let outcome = self.note_written(&mut state, &batch, (began, now));
+        let outcome = self.note_written(&mut state, &batch, began, now);
         if lags && outcome.is_ok() {
             // Syncs are too far behind, so an acknowledgement now could be lost in a power cut. The batch is already
             // in the file and cannot be refused any more. It is acknowledged after the next sync.
@@ -262,7 +262,8 @@ impl Shared {
         &self,
         state: &mut State,
         batch: &Batch,
-        (began, written): (Instant, Instant),
+        began: Instant,
+        written: Instant,
     ) -> Result<(), LogError> {
         if let Some(error @ LogError::Failed(_)) = &state.ended {
             // A sync failed in the meantime. Nothing is acknowledged after that.
@@ -380,6 +381,36 @@ impl Shared {
             (Arc::clone(&state.segment), state.valid_bytes)
         };
         self.syncer.force(&segment, bytes)
+    }
+
+    /// What the writer's thread checks every second, even if nobody writes.
+    ///
+    /// - Whether the log is still at its path. A file that was deleted, moved away or unmounted still accepts appends,
+    ///   but the next start does not find them. Appends to a volume that turned read-only may never reach the disk. In
+    ///   both cases the log fails, and the node ends.
+    /// - Whether the disk has space for the next writes. So a full disk is noticed, and the end of that too, without a
+    ///   write.
+    pub(crate) fn check_disk(&self) {
+        let segment = Arc::clone(&self.state().segment);
+        match segment.disk.check_still_at_path(&segment.path) {
+            Ok(()) => self.ask_for_space(),
+            Err(error) => self.fail(&LogError::Failed(format!(
+                "{}: deleted, moved or made read-only while in use: {error}; check the file and its volume, then restart the node",
+                segment.path.display()
+            ))),
+        }
+    }
+
+    /// Does nothing if somebody is writing.
+    fn ask_for_space(&self) {
+        let mut state = self.state();
+        let ahead = state.reserve.ahead_of_next(state.valid_bytes);
+        if let (Some(ahead), true) = (ahead, state.is_idle()) {
+            let writing = state.take();
+            drop(state);
+            self.allocate(&writing.segment, ahead);
+            self.put_back(self.state(), writing.batch, &Ok(()));
+        }
     }
 }
 

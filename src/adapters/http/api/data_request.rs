@@ -23,7 +23,7 @@ pub(crate) struct DataCall {
 
 impl DataRequest {
     /// Parses a request.
-    pub(crate) fn parse((call, head): (DataCall, &Parts), body: &[u8]) -> Result<Self, ApiError> {
+    pub(crate) fn parse(call: DataCall, head: &Parts, body: &[u8]) -> Result<Self, ApiError> {
         let (key, options) = match (call.kind, call.is_raw) {
             (OpKind::Add, true) => {
                 return raw_values::parse_put(&head.uri, &head.headers, body).map(Self::Add);

@@ -53,7 +53,8 @@ impl HttpApi {
     /// Handles everything except calls on data.
     pub(crate) async fn route_request<B>(
         &self,
-        (router, access): (&Router, Option<RequiredAccess>),
+        router: &Router,
+        access: Option<RequiredAccess>,
         request: RequestOf<B>,
     ) -> std::result::Result<Response<Body>, Infallible>
     where
@@ -74,7 +75,7 @@ impl HttpApi {
             }
         };
         if !response.status().is_success() {
-            body::linger((&headers, rest), None, self.options.body_read_timeout());
+            body::linger(&headers, rest, None, self.options.body_read_timeout());
         }
         tracing::debug!(
             http_status = response.status().as_u16(),
@@ -90,7 +91,8 @@ impl HttpApi {
     /// not count towards `max_in_flight`. Otherwise a few slow clients could take all slots.
     pub(crate) async fn handle_data_request<B>(
         &self,
-        (call, access): (DataCall, RequiredAccess),
+        call: DataCall,
+        access: RequiredAccess,
         request: RequestOf<B>,
     ) -> Response<ResponseBody>
     where
@@ -100,7 +102,7 @@ impl HttpApi {
         let mut identity = RequestIdentity::of(request.headers());
         let result = async {
             // `_admission` holds a slot and the memory of the body until the request is answered.
-            let (request, _admission) = self.admit((call, access), request, &mut found).await?;
+            let (request, _admission) = self.admit(call, access, request, &mut found).await?;
             let trace = identity.trace();
             let (answer, response) = request.carry_out(&*self.api, call.is_raw, trace).await?;
             found.wait_times = answer.wait_times;
@@ -136,7 +138,8 @@ impl HttpApi {
     /// the request waits.
     async fn admit<B>(
         &self,
-        (call, access): (DataCall, RequiredAccess),
+        call: DataCall,
+        access: RequiredAccess,
         request: RequestOf<B>,
         found: &mut RequestDetails,
     ) -> std::result::Result<(DataRequest, Admission<'_>), ApiError>
@@ -152,10 +155,10 @@ impl HttpApi {
             Err(refusal) => Err(refusal),
         };
         let (client, (bytes, room)) = read.inspect_err(|ApiError { code, .. }| {
-            body::linger((&head.headers, body), Some(*code), self.options.body_read_timeout());
+            body::linger(&head.headers, body, Some(*code), self.options.body_read_timeout());
         })?;
         let slot = self.working().take()?;
-        let request = DataRequest::parse((call, &head), &bytes)?;
+        let request = DataRequest::parse(call, &head, &bytes)?;
         client.check_key(found.key.insert(request.key().clone()))?;
         Ok((request, (slot, room)))
     }
@@ -231,7 +234,7 @@ impl HttpApi {
         B: HttpBody<Data = Bytes> + Unpin,
     {
         let room = BodyMemory::new(&self.metrics.pending_bytes, self.options.max_pending_bytes());
-        body::read(request, &self.options, self.awaited(), room, waited).await
+        body::read(request.0, request.1, &self.options, self.awaited(), room, waited).await
     }
 
     /// A refused request has no effect, because `work` does not start before there is a slot.

@@ -78,16 +78,14 @@ where
                 _ => None,
             };
             let mut response = if let (Some(call), Some(access)) = (data_call, access) {
-                http_api.handle_data_request((call, access), request).await.map(Either::Left)
+                http_api.handle_data_request(call, access, request).await.map(Either::Left)
             } else if let Some(page) = page {
                 page.map(Either::Left)
             } else if reader.is_some() && origins::is_preflight(&request) {
                 origins::preflight_answer().map(Either::Right)
             } else {
                 // Boxed, because nearly all requests do not need this future.
-                Box::pin(http_api.route_request((router, access), request))
-                    .await?
-                    .map(Either::Right)
+                Box::pin(http_api.route_request(router, access, request)).await?.map(Either::Right)
             };
             origins::allow_origin(reader, response.headers_mut());
             if http_api.metrics.connections.open.is_closed() {

@@ -33,7 +33,8 @@ pub(crate) type HeldBody<'a> = (Bytes, Option<ReservedMemory<'a>>);
 /// Reads the body of a request, and checks its size. If it did not arrive together with its headers,
 /// this takes a slot from `places` and memory from `room`, and sets `waited`.
 pub(crate) async fn read<'a, B: Body<Data = Bytes> + Unpin>(
-    (headers, body): (&HeaderMap, B),
+    headers: &HeaderMap,
+    body: B,
     options: &LiveOptions,
     places: RequestSlots<'_>,
     room: BodyMemory<'a>,
@@ -78,7 +79,8 @@ fn expects_continue(headers: &HeaderMap) -> bool {
 
 /// Reads and discards the rest of a refused request's body while the response is sent, at most for `timeout`.
 pub(crate) fn linger<B: Body<Data = Bytes> + Send + Unpin + 'static>(
-    (headers, body): (&HeaderMap, B),
+    headers: &HeaderMap,
+    body: B,
     refused: Option<Code>,
     timeout: Duration,
 ) {
@@ -254,7 +256,7 @@ mod tests {
         let (places, room) =
             (RequestSlots::new(&places, 1), BodyMemory::new(&room, options.max_body_bytes));
         let (head, body) = request.into_parts();
-        let read = read((&head.headers, body), &live, places, room, &mut waited).await;
+        let read = read(&head.headers, body, &live, places, room, &mut waited).await;
         read.map(|(body, _)| body)
     }
 
