@@ -126,10 +126,6 @@ damage: ## Damage a log of 64 KiB in every byte and bit
 	LALLY_TEST_DAMAGE=1 LALLY_DAMAGE_RESULT=$(RESULTS)/damage.md \
 		$(CARGO) test --release --test it -- --nocapture a_log_of_64_kib
 
-.PHONY: proto
-proto: ## Generate the code for the peer protocol
-	LALLY_TEST_PROTO=1 $(CARGO) test --test it -- the_generated_code_is_that_of_the_protocol
-
 # Once for each format version that is released; see tests/golden/README.md.
 .PHONY: golden
 golden: ## Write a log and an exchange of the present formats into tests/golden

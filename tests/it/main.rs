@@ -20,7 +20,6 @@ mod in_memory;
 mod model;
 mod network;
 mod process;
-mod proto;
 mod reruns;
 mod results;
 mod simulation;

@@ -1,4 +1,4 @@
-//! The messages and stubs generated from `proto/lally/v1/peer.proto` by `make proto`.
+//! The messages and stubs generated from `proto/lally/v1/peer.proto` by `build.rs`.
 
 #![allow(
     missing_docs,
@@ -10,4 +10,4 @@
     reason = "generated code"
 )]
 
-include!("../../../proto/lally.v1.rs");
+tonic::include_proto!("lally.v1");

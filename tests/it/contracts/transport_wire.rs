@@ -38,7 +38,7 @@ use super::replica::{FakeReplica, Seen, member, statement};
     reason = "generated code"
 )]
 mod wire {
-    include!("../../../proto/lally.v1.rs");
+    tonic::include_proto!("lally.v1");
 }
 
 use wire::peer_client::PeerClient;
