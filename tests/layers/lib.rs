@@ -9,13 +9,12 @@
     dead_code,
     unused_imports,
     unreachable_pub,
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    clippy::used_underscore_binding,
-    reason = "half a crate, with nobody to use it, and its unit tests"
+    clippy::pedantic,
+    clippy::style,
+    reason = "half a crate, with nobody to use it"
 )]
 
 #[path = "../../src/domain/mod.rs"]
-pub mod domain;
+mod domain;
 #[path = "../../src/ports/mod.rs"]
-pub mod ports;
+mod ports;
