@@ -17,25 +17,24 @@ help: ## List the commands
 	@grep -E '^[a-z-]+:.*## ' $(firstword $(MAKEFILE_LIST)) | sort \
 		| awk -F ':.*## ' '{ printf "%-16s %s\n", $$1, $$2 }'
 
-# What is tested: everything, also what the binary has only by request.
-FEATURES := --all-features
-
 # The binary as `make test` builds it. Without an example, cargo would choose other features for the dependencies, and
 # compile them and Lally again.
-BUILD = $(CARGO) build --bin lally --example floor $(FEATURES)
+BUILD = $(CARGO) build --bin lally --example floor
+
+# Runs the tests that are marked `#[ignore = "REASON; run by make TARGET"]` with the name of the current target.
+IGNORED = $(CARGO) test --test it -- --ignored $$(tests/ignored $@)
 
 .PHONY: check
-check: fmt-check clippy check-macos doc test ## What must pass before a commit
+check: fmt-check clippy doc test ## What must pass before a commit
 
 .PHONY: fmt-check
 fmt-check: ## Check the formatting
 	$(CARGO) fmt --check
 
-# Everything, and what is built by default, which is not all of it.
+# `check-macos` lints the build with the default features.
 .PHONY: clippy
 clippy: ## Lints, warnings are errors
-	$(CARGO) clippy --all-targets $(FEATURES) -- -D warnings
-	$(CARGO) clippy -- -D warnings
+	$(CARGO) clippy --all-targets --all-features -- -D warnings
 
 # Works on any system: nothing is linked, so the C code of dependencies need not be compiled.
 .PHONY: check-macos
@@ -46,16 +45,42 @@ check-macos: ## Type-check and lint the build for macOS, warnings are errors
 
 .PHONY: doc
 doc: ## The documentation, warnings are errors
-	RUSTDOCFLAGS=-Dwarnings $(CARGO) doc --no-deps $(FEATURES)
+	RUSTDOCFLAGS=-Dwarnings $(CARGO) doc --no-deps --all-features
 
 .PHONY: test
-test: ## All tests
-	$(CARGO) test $(FEATURES) $(OPTIONS)
+test: ## The tests that need only Linux, bash and curl
+	$(CARGO) test $(OPTIONS)
+
+# .ci/install installs the programs.
+.PHONY: test-system
+test-system: ## The tests that need root or other programs, such as strace and nginx
+	$(IGNORED)
+
+.PHONY: test-long
+test-long: ## The tests that take too long for every change, and more seeds of the model and the corpus
+	$(IGNORED)
+	LALLY_TEST_MODEL=1000 LALLY_TEST_CORPUS=2000 $(CARGO) test --test it -- model:: corpus::
+
+.PHONY: test-otel
+test-otel: ## The tests of the feature `otel`
+	$(CARGO) test --features otel --lib --test it -- otel:: traces::
+
+# Each part is a target that also runs alone. .github/workflows/nightly.yml has the same list.
+PARTS ?= check-macos test-otel test-long redis-suite packaging debian containers upgrade \
+	sim faults forgetting dataset join traffic \
+	kills power-cuts syscalls damage large-log \
+	increments expiry hostile \
+	fuzz mutants
+
+# Needs root. It installs Debian packages, so run it on a machine or in a container for tests.
+.PHONY: nightly
+nightly: ## Containers, packaging, the upgrade and all long campaigns (PARTS). Takes hours
+	.ci/nightly $(PARTS)
 
 # The other tests need /proc, /dev/shm, strace, namespaces or the behavior of Linux sockets.
 .PHONY: test-portable
 test-portable: ## The tests that do not need Linux
-	$(CARGO) test $(FEATURES) --no-fail-fast --lib --test it -- \
+	$(CARGO) test --no-fail-fast --lib --test it -- \
 		domain:: ports:: app:: adapters:: golden:: in_memory:: model:: simulation:: contracts::log contracts::store \
 		--skip log_damage --skip clients::outgoing --skip who_never_says_what_it_speaks \
 		--skip a_client_that_takes_nothing --skip a_head_has_as_many_lines_and_bytes_as_are_allowed_and_no_more
@@ -63,7 +88,7 @@ test-portable: ## The tests that do not need Linux
 .PHONY: upgrade
 upgrade: ## A rolling upgrade under load, from the binary PREVIOUS (the last release, built from its tag)
 	previous=$${PREVIOUS:-$$(tests/release/previous)} \
-		&& LALLY_TEST_PREVIOUS=$$previous $(CARGO) test $(FEATURES) --test it -- process::upgrade
+		&& LALLY_TEST_PREVIOUS=$$previous $(IGNORED)
 
 # packaging/dist.py says what it needs.
 .PHONY: dist
@@ -79,6 +104,11 @@ dist-test: ## Test the Linux files of a release, with Docker and QEMU
 package: ## The Debian package, in target/debian
 	$(CARGO) build --profile dist --locked --bin lally
 	packaging/debian/build
+
+# Needs root and dpkg-dev.
+.PHONY: debian
+debian: ## Install the Debian package on this machine, run its service, and purge it
+	LALLY_TEST_PACKAGE=1 $(IGNORED)
 
 # See docs/installation.md.
 .PHONY: packaging
@@ -99,50 +129,55 @@ deny: ## Check the dependencies: bans, licences and sources, by deny.toml (CHECK
 	fi; \
 	cargo-deny --log-level error check --hide-inclusion-graph $(CHECKS)
 
-# Needs Python 3 and Node.js 20 for the clients, and Tcl and the source of Redis 7.2 (REDIS_SUITE) for the suite.
+# Needs Python 3, Node.js 20 and redis-server.
 .PHONY: redis
-redis: ## Redis clients and frameworks, random commands beside redis-server, and the tests of Redis itself, against a node
+redis: ## Redis clients and frameworks against a node, and random commands beside redis-server
 	$(BUILD)
 	tests/redis/clients/run
 	tests/redis/differential
+
+# Needs Tcl.
+.PHONY: redis-suite
+redis-suite: ## The tests of Redis itself against a node (REDIS_SUITE: the source of Redis 7.2)
+	$(BUILD)
 	tests/redis/suite
 
 # With redis-server beside it, if that is installed.
 .PHONY: kills
 kills: ## kill -9 under load (KILLS, 500, per policy), and of nodes that join (HANDOVERS, 40)
 	LALLY_TEST_KILLS=$${KILLS:-500} LALLY_KILLS_RESULT=$(RESULTS)/kills.md \
-		$(CARGO) test --test it -- --nocapture twenty_kills
+		$(CARGO) test --test it -- --include-ignored --nocapture twenty_kills
 	LALLY_TEST_HANDOVERS=$${HANDOVERS:-40} LALLY_HANDOVERS_RESULT=$(RESULTS)/handovers.md \
-		$(CARGO) test --test it -- --nocapture a_kill_while_a_node_joins
+		$(CARGO) test --test it -- --include-ignored --nocapture a_kill_while_a_node_joins
 
 # Needs root, e2fsprogs and loop devices; with redis-server beside it, if that is installed.
 .PHONY: power-cuts
 power-cuts: ## Cut the power of an ext4 file system under load (CUTS per policy, 300)
 	LALLY_TEST_CUTS=$${CUTS:-300} LALLY_CUTS_RESULT=$(RESULTS)/power-cuts.md \
-		$(CARGO) test --test it -- --nocapture a_power_cut_takes
+		$(CARGO) test --test it -- --include-ignored --nocapture a_power_cut_takes
 
 .PHONY: damage
 damage: ## Damage a log of 64 KiB in every byte and bit
 	LALLY_TEST_DAMAGE=1 LALLY_DAMAGE_RESULT=$(RESULTS)/damage.md \
-		$(CARGO) test --release --test it -- --nocapture a_log_of_64_kib
+		$(CARGO) test --release --test it -- --include-ignored --nocapture a_log_of_64_kib
 
 # Once for each format version that is released; see tests/golden/README.md.
 .PHONY: golden
 golden: ## Write a log and an exchange of the present formats into tests/golden
-	LALLY_TEST_GOLDEN=$(CURDIR)/tests/golden $(CARGO) test --test it -- --nocapture a_golden_log_is_written recorded_exchange
+	LALLY_TEST_GOLDEN=$(CURDIR)/tests/golden $(CARGO) test --test it -- --include-ignored --nocapture a_golden_log_is_written recorded_exchange
 
 # Needs strace. See docs/durability.md. LALLY_SYSCALLS_ONLY picks runs by a text in their line.
 .PHONY: syscalls
 syscalls: ## Make every system call on the data directory fail, or kill the node
 	LALLY_SYSCALLS=all LALLY_SYSCALLS_RESULT=$(RESULTS)/syscalls.md \
-		$(CARGO) test --test it -- --nocapture every_system_call_that_fails
+		$(CARGO) test --test it -- --include-ignored --nocapture every_system_call_that_fails
 
 # Compares with redis-server if that is installed.
 .PHONY: large-log
 large-log: ## Compact a log of 1,000,000 keys under load, and compare it with Redis
 	LALLY_TEST_LARGE_LOG=$${KEYS:-1000000} \
 		LALLY_LARGE_LOG_RESULT=$(RESULTS)/large-log.md \
-		$(CARGO) test --release --test it -- --nocapture a_large_log_is_compacted
+		$(CARGO) test --release --test it -- --include-ignored --nocapture a_large_log_is_compacted
 
 # Needs wrk and python3; with redis-server, webdis and etcd-server beside it, if they are installed.
 # See docs/performance.md. OPTIONS, for example: --only small --node-option=--worker-threads=1
@@ -165,13 +200,13 @@ compare: ## Compare the instructions that each path takes with revision BASE (ma
 faults: ## Five nodes on a failing network: RUNS (10) of SECONDS (60)
 	LALLY_NET_RUNS=$(RUNS) LALLY_NET_SECONDS=$(SECONDS) \
 		LALLY_NET_RESULT=$(RESULTS)/faults.md \
-		$(CARGO) test --test it -- --nocapture clients_of_a_cluster_on_a_failing_network
+		$(CARGO) test --test it -- --include-ignored --nocapture clients_of_a_cluster_on_a_failing_network
 
 .PHONY: increments
 increments: ## COUNT (1,000,000) increments through three nodes that are killed
 	LALLY_TEST_INCREMENTS=$${COUNT:-1000000} \
 		LALLY_INCREMENTS_RESULT=$(RESULTS)/increments.md \
-		$(CARGO) test --release --test it -- --nocapture no_increment_is_lost
+		$(CARGO) test --release --test it -- --include-ignored --nocapture no_increment_is_lost
 
 # Takes 15 minutes and 4 GiB.
 .PHONY: expiry
@@ -179,7 +214,7 @@ expiry: ## Sessions for ten minutes, 1,000,000 keys that expire, pages of 10,000
 	LALLY_TEST_SESSIONS=600 LALLY_SESSIONS_RESULT=$(RESULTS)/sessions.md \
 		LALLY_TEST_EXPIRING=1000000 LALLY_EXPIRING_RESULT=$(RESULTS)/expiring.md \
 		LALLY_TEST_LISTED=10000000 LALLY_LISTING_RESULT=$(RESULTS)/listing.md \
-		$(CARGO) test --release --test it -- --nocapture --test-threads 1 \
+		$(CARGO) test --release --test it -- --include-ignored --nocapture --test-threads 1 \
 		sessions_end_on_time very_many_keys_expire a_listing_finds_every_key
 
 # Needs as many file descriptors as there are connections (ulimit -n 16384). See docs/limits.md.
@@ -189,7 +224,7 @@ hostile: ## Test 10,000 connections, 100,000 mutated requests, 10,000,000 wrong 
 		LALLY_TEST_MUTATED=$${MUTATED:-100000} LALLY_MUTATED_RESULT=$(RESULTS)/mutated.md \
 		LALLY_TEST_COMMANDS=$${COMMANDS:-10000000} LALLY_COMMANDS_RESULT=$(RESULTS)/commands.md \
 		LALLY_TEST_OFFERED=$${OFFERED:-10000000} LALLY_MEMORY_RESULT=$(RESULTS)/memory.md \
-		$(CARGO) test --release --test it -- --nocapture idle_and_slow mutated_requests wrong_commands more_keys_than
+		$(CARGO) test --release --test it -- --include-ignored --nocapture idle_and_slow mutated_requests wrong_commands more_keys_than
 
 # Needs a C++ compiler (apt-get install g++), and crates that the product does not. See docs/limits.md.
 .PHONY: fuzz
@@ -197,10 +232,10 @@ fuzz: ## Fuzz all parsers of outside input: TARGET (log, config, bodies, message
 	rm -f $(RESULTS)/fuzz.md
 	LALLY_FUZZ_RESULT=$(RESULTS)/fuzz.md fuzz/run $(SECONDS) $(TARGET)
 
-# Each patch in tests/drill is a bug, with the test that must catch it.
-.PHONY: drill
-drill: ## Check that the tests find known bugs
-	tests/drill/run
+# Installs cargo-mutants below target. tests/mutants says when it fails.
+.PHONY: mutants
+mutants: ## Check that the tests of the domain find bugs that are put into it (SHARD, such as 0/1 for all)
+	RESULT=$(RESULTS)/mutants.md tests/mutants $(OPTIONS)
 
 # Needs python3 with venv and pip, and a way to PyPI.
 .PHONY: openapi
@@ -216,16 +251,15 @@ containers: ## The image, the compose file, the package and the unit, with a rea
 
 .PHONY: forgetting
 forgetting: ## Test that removed keys stay removed after their tombstones are dropped (five minutes)
-	LALLY_TEST_FORGETTING=1 $(CARGO) test --test it -- --nocapture --test-threads 1 \
-		a_member_that_was_away_when a_backup_from_before_a_removal
+	$(IGNORED)
 
 .PHONY: join
 join: ## Kill the member from which a new node copies MB (200) of data
-	LALLY_TEST_JOIN_MB=$${MB:-200} $(CARGO) test --test it -- --nocapture a_large_join
+	LALLY_TEST_JOIN_MB=$${MB:-200} $(CARGO) test --test it -- --include-ignored --nocapture a_large_join
 
 .PHONY: traffic
 traffic: ## Measure what two nodes with KEYS keys (1,000,000) exchange if 100 differ
-	LALLY_TEST_KEYS=$${KEYS:-1000000} $(CARGO) test --test it -- --nocapture what_two_nodes_exchange
+	LALLY_TEST_KEYS=$${KEYS:-1000000} $(CARGO) test --test it -- --include-ignored --nocapture what_two_nodes_exchange
 
 # Needs Node.js. The result is committed and becomes a part of the binary.
 .PHONY: console
@@ -243,12 +277,12 @@ console-test: ## Test the web console in Chromium, with real nodes (LALLY_CONSOL
 sim: ## Simulations of whole clusters, from seed FIRST on (SEEDS of them)
 	LALLY_SIM_FIRST=$${FIRST:-1} LALLY_SIM_SEEDS=$${SEEDS:-2000} LALLY_SIM_GRPC_SEEDS=$${GRPC_SEEDS:-100} \
 		LALLY_SIM_RESULT=$(RESULTS)/simulation.md \
-		$(CARGO) test --test it -- --nocapture simulation::
+		$(CARGO) test --test it -- --include-ignored --nocapture simulation::
 
 # Quorums of two, a node killed in the middle, then every key compared on every node.
 .PHONY: dataset
 dataset: dataset-files ## Real data through three nodes: texts, and 5,000 binary files through `lally import` (LALLY_DATASET=all: all texts)
-	CI=true LALLY_TEST_FILES=5000 $(CARGO) test --test it -- --nocapture --test-threads 1 \
+	LALLY_TEST_FILES=5000 $(CARGO) test --test it -- --include-ignored --nocapture --test-threads 1 \
 		unicode_data_and_iso_codes what_is_exported_from_one_node
 
 # Installed if we may; otherwise, or where the system leaves translations out (slim images do),

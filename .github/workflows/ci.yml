@@ -16,25 +16,25 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 60
+    env:
+      CARGO_INCREMENTAL: "0"
     container:
       image: rust:1.95-bookworm
-      # The tests use network namespaces and loop devices, and start their own Docker below /tmp.
+      # The tests use network namespaces and loop devices.
       options: --privileged --init --cgroupns host --volume /tmp --volume /dev:/dev
     steps:
       - uses: actions/checkout@v5
         with:
-          # The upgrade test builds the previous release.
-          fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
           node-version: 20
           package-manager-cache: false
-      - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD"
-      - run: git clone --depth 1 --branch 7.2.5 https://github.com/redis/redis /tmp/redis
       - run: .ci/run
+      - run: git clone --depth 1 --branch 7.2.5 https://github.com/redis/redis /tmp/redis
+      - run: apt-get install -y -qq tcl && make redis-suite
         env:
           REDIS_SUITE: /tmp/redis
 
@@ -44,10 +44,8 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0
           persist-credentials: false
       - run: rustup toolchain install 1.95 --profile default && rustup default 1.95
       - run: brew install bash coreutils && echo "$(brew --prefix coreutils)/libexec/gnubin" >> "$GITHUB_PATH"
       - run: make fmt-check check-macos doc
       - run: ulimit -n 10240 && .ci/test make test-portable
-      - run: make upgrade

@@ -18,6 +18,10 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
+  # Containers, packages and the upgrade must work before anything is published.
+  nightly:
+    uses: ./.github/workflows/nightly.yml
+
   macos:
     runs-on: macos-15
     timeout-minutes: 60
@@ -70,7 +74,7 @@ jobs:
 
   publish:
     if: github.ref_type == 'tag'
-    needs: [ci, linux]
+    needs: [ci, nightly, linux]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

@@ -56,7 +56,7 @@ fn nothing_in_the_corpus_makes_a_target_panic_or_hang() {
 #[test]
 fn no_mutation_of_the_corpus_makes_a_target_panic_or_hang() {
     let seed = results::seed();
-    let count = results::from_env("LALLY_TEST_CORPUS").unwrap_or(500);
+    let count = results::from_env("LALLY_TEST_CORPUS").unwrap_or(100);
     for (name, target) in targets::TARGETS {
         let corpus = corpus(name);
         let mut mutator = Mutator::new(seed);

@@ -16,6 +16,7 @@ mod corpus;
 mod examples;
 mod fire;
 mod golden;
+mod ignored;
 mod in_memory;
 mod model;
 mod network;

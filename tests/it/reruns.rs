@@ -27,6 +27,7 @@ const LIBRARY: &str = r#"
 /// if fails && !std::path::Path::new(mark).exists() { std::fs::write(mark, "").unwrap(); panic!() }
 /// ```
 pub struct Documented;
+#[test] #[ignore = "slow"] fn long() {}
 "#;
 
 /// Runs the tests of the crate: whether the run passes, and what it says last.
@@ -58,18 +59,22 @@ fn what_fails_by_chance_is_listed_and_what_fails_twice_ends_or_does_not_compile_
     fs::write(krate.join("src/lib.rs"), LIBRARY).unwrap();
     fs::write(krate.join("tests/a.rs"), TESTS).unwrap();
     for (fails, passes, last) in [
-        ("nothing", true, "5 passed, 0 failed"),
-        ("first", true, "FLAKY, failed and then passed alone: --test a first\n5 passed, 0 failed"),
+        ("nothing", true, "SKIPPED: long (ignored, slow)\n5 passed, 0 failed, 1 skipped"),
+        (
+            "first",
+            true,
+            "FLAKY, failed and then passed alone: --test a first\n5 passed, 0 failed, 1 skipped",
+        ),
         (
             "example",
             true,
-            "FLAKY, failed and then passed alone: --doc src/lib.rs - Documented (line 2)\n5 passed, 0 failed",
+            "FLAKY, failed and then passed alone: --doc src/lib.rs - Documented (line 2)\n5 passed, 0 failed, 1 skipped",
         ),
-        ("twice", false, "FAILED: --test a twice\n4 passed, 1 failed"),
+        ("twice", false, "FAILED: --test a twice\n4 passed, 1 failed, 1 skipped"),
         (
             "ends",
             false,
-            "FAILED: cargo test --test a: ended without a list of failed tests\n1 passed, 1 failed",
+            "FAILED: cargo test --test a: ended without a list of failed tests\n1 passed, 1 failed, 1 skipped",
         ),
     ] {
         let (passed, said) = run(krate, fails);
@@ -77,5 +82,5 @@ fn what_fails_by_chance_is_listed_and_what_fails_twice_ends_or_does_not_compile_
     }
     fs::write(krate.join("tests/a.rs"), "no test").unwrap();
     let (passed, said) = run(krate, "nothing");
-    assert!(!passed && said.ends_with("\n0 passed, 1 failed"), "{said}");
+    assert!(!passed && said.ends_with("\n0 passed, 1 failed, 0 skipped"), "{said}");
 }

@@ -1,6 +1,6 @@
 //! A small file system in memory, for tests that fill a disk.
 //!
-//! It needs root and the right to mount; elsewhere such a test is skipped and says so.
+//! It needs root and the right to mount.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ pub struct SmallDisk {
 
 impl SmallDisk {
     /// Mounts one in this directory, which is created.
-    pub fn mount(at: &Path, bytes: u64) -> Option<Self> {
+    pub fn mount(at: &Path, bytes: u64) -> Self {
         fs::create_dir(at).unwrap();
         let options = format!("size={bytes},mode=0700");
         let mounted = Command::new("mount")
@@ -21,10 +21,8 @@ impl SmallDisk {
             .arg(at)
             .output()
             .is_ok_and(|output| output.status.success());
-        if !mounted {
-            eprintln!("SKIPPED: a file system in memory cannot be mounted here (not root?)");
-        }
-        mounted.then(|| Self { root: at.to_owned() })
+        assert!(mounted, "cannot mount a tmpfs: this test needs root");
+        Self { root: at.to_owned() }
     }
 
     /// Takes this much of the space, until [freed](Self::free).

@@ -99,11 +99,12 @@ async fn a_log_on_disk_counts_its_bytes_and_syncs_as_its_policy_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root; run by make test-system"]
 async fn a_full_disk_takes_removals_and_clock_bounds_on_files() {
     for policy in [FsyncPolicy::Always, FsyncPolicy::EverySec, FsyncPolicy::Never] {
         let files = Files::new(policy);
         let log_dir = files.dir.path().join("log");
-        let Some(small) = SmallDisk::mount(&log_dir, 1 << 20) else { return };
+        let small = SmallDisk::mount(&log_dir, 1 << 20);
         let options = AofOptions::new(&log_dir, "lally", NodeId::new(1));
         let log = Arc::new(FileAof::open(AofOptions { fsync: policy, ..options }).unwrap());
         let full_at = |full: bool| if full { small.take_all() } else { small.free() };

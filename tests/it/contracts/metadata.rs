@@ -71,9 +71,10 @@ async fn truncated_metadata_is_refused() {
 }
 
 #[tokio::test]
+#[ignore = "needs root; run by make test-system"]
 async fn metadata_can_be_saved_repeatedly_on_a_full_disk_and_may_grow_a_little() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(&dir.path().join("disk"), 256 << 10) else { return };
+    let disk = SmallDisk::mount(&dir.path().join("disk"), 256 << 10);
     let file = JsonMetadata::new(&dir.path().join("disk/node.json"));
     file.save(&metadata(1)).await.unwrap();
     disk.take_all();

@@ -70,12 +70,12 @@ impl Campaign {
         self.run(dir.path(), None)
     }
 
-    /// Cuts the power of its disk; `None` where that is not possible.
-    pub fn cut(&self) -> Option<Tally> {
+    /// Cuts the power of its disk.
+    pub fn cut(&self) -> Tally {
         let dir = tempfile::tempdir().unwrap();
-        let disk = Disk::mount(dir.path())?;
+        let disk = Disk::mount(dir.path());
         let root = disk.root.clone();
-        Some(self.run(&root, Some(&disk)))
+        self.run(&root, Some(&disk))
     }
 
     fn run(&self, root: &Path, disk: Option<&Disk>) -> Tally {
@@ -214,17 +214,16 @@ fn compact(
 }
 
 /// Runs a campaign of every policy for Lally, and for `redis-server` beside it if that is there.
-/// What was skipped has no tally.
 pub fn side_by_side(
     rounds: usize,
     seed: u64,
-    run: impl Fn(&Campaign) -> Option<Tally> + Sync,
+    run: impl Fn(&Campaign) -> Tally + Sync,
 ) -> Vec<(Kind, Policy, Tally)> {
     let of = |kind| {
         let campaigns =
             Policy::ALL.into_iter().map(|policy| Campaign { kind, policy, rounds, seed });
-        let run = |one: Campaign| Some((one.kind, one.policy, run(&one)?));
-        campaigns.filter_map(run).collect::<Vec<_>>()
+        let run = |one: Campaign| (one.kind, one.policy, run(&one));
+        campaigns.map(run).collect::<Vec<_>>()
     };
     thread::scope(|scope| {
         // Nodes take their turns by the thread: Lally stays on this one.

@@ -1,8 +1,7 @@
 //! An ext4 file system in a file, whose power can be cut.
 //!
 //! `FS_IOC_SHUTDOWN` makes a mounted file system stop at once: what was not written to the device
-//! stays unwritten for ever, as if the power had gone. It needs root and loop devices; elsewhere tests
-//! that need it are skipped and say so.
+//! stays unwritten for ever, as if the power had gone. It needs root and loop devices.
 //!
 //! What it cannot show: a device that reorders or tears what it was given, or that lies about what it
 //! has synced. The device here is a file in the memory of a system that stays up.
@@ -38,7 +37,7 @@ pub struct Disk {
 
 impl Disk {
     /// Makes one in this directory and mounts it there.
-    pub fn mount(dir: &Path) -> Option<Self> {
+    pub fn mount(dir: &Path) -> Self {
         let (image, root) = (dir.join("image"), dir.join("disk"));
         File::create(&image).unwrap().set_len(BYTES).unwrap();
         std::fs::create_dir(&root).unwrap();
@@ -46,15 +45,9 @@ impl Disk {
             "mkfs.ext4",
             &["-q", "-F", "-b", &BLOCK_BYTES.to_string(), &image.display().to_string()],
         );
-        match made.and_then(|()| attach(&image, &root)) {
-            Ok(()) => Some(Self { image, root }),
-            Err(why) => {
-                eprintln!(
-                    "SKIPPED: no file system can be mounted from a file here (not root?): {why}"
-                );
-                None
-            }
-        }
+        made.and_then(|()| attach(&image, &root))
+            .expect("this test needs root, e2fsprogs and loop devices");
+        Self { image, root }
     }
 
     /// What cuts the power of it; made beforehand, so that the cut takes no time.
@@ -164,9 +157,10 @@ fn run(program: &str, args: &[&str]) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "needs root and e2fsprogs; run by make test-system"]
 fn what_was_not_synced_is_gone_when_the_power_is_cut() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = Disk::mount(dir.path()) else { return };
+    let disk = Disk::mount(dir.path());
     for (how, name) in [(Cut::Hard, "a"), (Cut::AfterJournal, "b")] {
         let (synced, unsynced) = (disk.root.join(name), disk.root.join(format!("{name}-unsynced")));
         std::fs::write(&synced, "synced").unwrap();
@@ -184,15 +178,15 @@ fn what_was_not_synced_is_gone_when_the_power_is_cut() {
 
 /// Other tests make mount namespaces at any time.
 #[test]
+#[ignore = "needs root and e2fsprogs; run by make test-system"]
 fn the_power_comes_back_although_another_namespace_has_the_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = Disk::mount(dir.path()) else { return };
+    let disk = Disk::mount(dir.path());
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c", "echo ready; cat"]);
     let mut other = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    if BufReader::new(other.stdout.take().unwrap()).lines().next().is_none() {
-        eprintln!("SKIPPED: no mount namespace can be made here");
-    }
+    let ready = BufReader::new(other.stdout.take().unwrap()).lines().next();
+    assert!(ready.is_some(), "cannot create a mount namespace");
     disk.switch().cut(Cut::Hard);
     disk.power_on();
     let written = std::fs::write(disk.root.join("later"), "later");

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::super::process::node::Setup;
 use super::super::process::turn::Turn;
-use super::campaign::{report, side_by_side};
+use super::campaign::{Campaign, report, side_by_side};
 use super::server::Kind;
 use crate::results::{self, from_env, say};
 
@@ -17,7 +17,7 @@ fn twenty_kills_under_load_lose_no_acknowledged_write() {
     let _alone = Turn::alone();
     let (seed, kills) = (results::seed(), from_env("LALLY_TEST_KILLS"));
     let began = Instant::now();
-    let tallies = side_by_side(kills.unwrap_or(7), seed, |campaign| Some(campaign.kill()));
+    let tallies = side_by_side(kills.unwrap_or(7), seed, Campaign::kill);
     let report = report("Kills", &tallies, began.elapsed());
     if kills.is_some() {
         say(&report);

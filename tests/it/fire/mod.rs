@@ -6,7 +6,7 @@
 //! and comparison, and their table. The campaigns themselves are [`kills`], [`power_cuts`], and [`handover`], which kills nodes while one
 //! of them joins or is given what it missed.
 //!
-//! `cargo test` runs a few rounds, beside `redis-server` if that is installed; `make kills` and
+//! `cargo test` and `make test-system` run a few rounds, beside `redis-server` if that is installed; `make kills` and
 //! `make power-cuts` run many and write results.
 
 mod ballast;

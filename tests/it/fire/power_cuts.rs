@@ -17,6 +17,7 @@ use crate::results::{self, from_env, say};
 const WINDOW: Duration = Duration::from_secs(2);
 
 #[test]
+#[ignore = "needs root and e2fsprogs; run by make test-system"]
 fn a_power_cut_takes_no_more_than_the_policy_says() {
     let _alone = Turn::alone();
     let (seed, cuts) = (results::seed(), from_env("LALLY_TEST_CUTS"));
@@ -28,7 +29,7 @@ fn a_power_cut_takes_no_more_than_the_policy_says() {
     }
     results::keep("LALLY_CUTS_RESULT", || report.clone());
     let of_lally = tallies.iter().filter(|(kind, ..)| *kind == Kind::Lally).count();
-    assert!(of_lally == 3 || cuts.is_none(), "no power was cut");
+    assert_eq!(of_lally, 3);
     for (_, policy, tally) in tallies.iter().filter(|(kind, ..)| *kind == Kind::Lally) {
         let may_lose = match policy {
             Policy::Always => tally.lost == 0,
@@ -45,9 +46,10 @@ fn a_power_cut_takes_no_more_than_the_policy_says() {
 /// Lengths and data go to the device at different times. A power cut left a log shorter than what is
 /// in its last block, and the next one leaves it longer, before what was written since is there.
 #[test]
+#[ignore = "needs root and e2fsprogs; run by make test-system"]
 fn what_a_power_cut_took_is_not_back_after_the_next_one() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = Disk::mount(dir.path()) else { return };
+    let disk = Disk::mount(dir.path());
     let data = disk.root.join("data");
     let mut server = Lally::start(&data, Policy::Always).unwrap();
     let segment = data.join("log/0000000000000001.log");
@@ -80,9 +82,10 @@ fn what_a_power_cut_took_is_not_back_after_the_next_one() {
 /// A sync that fails may leave pages in memory that are not on the device and pass for written: they read
 /// well until the next boot. Whoever serves them, and appends behind them, loses both then.
 #[test]
+#[ignore = "needs root and e2fsprogs; run by make test-system"]
 fn a_start_believes_the_device_and_not_the_memory_of_the_system() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = Disk::mount(dir.path()) else { return };
+    let disk = Disk::mount(dir.path());
     let data = disk.root.join("data");
     let mut server = Lally::start(&data, Policy::Always).unwrap();
     let segment = data.join("log/0000000000000001.log");

@@ -272,6 +272,7 @@ async fn two_nodes_that_hold_the_same_exchange_one_digest_per_round_and_nothing_
 /// Nothing is missing anywhere, and yet each round of comparison looks through the bucket, until the
 /// recount has come by: within the hour or so that it takes to visit all.
 #[tokio::test(start_paused = true)]
+#[ignore = "simulates more than two hours; run by make test-long"]
 async fn a_digest_that_is_wrong_is_repaired_and_then_equals_exchange_nothing() {
     let (network, traffic) = (MemoryNetwork::new(), Arc::new(Traffic::default()));
     let (one, first) = start(&network, &traffic, 1, (0..1_000).map(|i| entry(i, HOUR))).await;

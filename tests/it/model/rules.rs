@@ -1,4 +1,4 @@
-//! The rules of the merge, each with the smallest story that fails without it. `tests/drill` has a bug for each of them.
+//! The rules of the merge, each with the smallest story that fails without it.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,8 @@
 //! A run: clients and faults for a time, then quiet, then everything is checked. And the tests.
 //!
-//! `cargo test` makes one short run; `make faults RUNS=10 SECONDS=60` makes many long ones and writes
+//! `make test-system` makes one short run; `make faults RUNS=10 SECONDS=60` makes many long ones and writes
 //! their results below `docs/results`. The seed is printed; `LALLY_NET_SEED` repeats its schedule and
 //! what each client does, though not the times at which packets pass: those are the machine's.
-//!
-//! Where namespaces are not to be had, the test is skipped and says so. With `CI` set, only a kernel
-//! that refuses is a reason to skip: `.ci/run` installs what can be installed.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -20,7 +17,6 @@ use serde_json::json;
 
 use super::super::process::client::Client;
 use super::super::process::node::Node;
-use super::super::process::system_clock;
 use super::super::process::turn::Turn;
 use super::super::process::wait::{is, look_until};
 use super::checkers::{check, slowest};
@@ -37,9 +33,6 @@ const ARGS: [&str; 4] = ["--request-timeout", "500ms", "--anti-entropy-interval"
 const HEALING: Duration = Duration::from_secs(60);
 /// Requests sent before the first answer is read, when collecting what a node holds.
 const AHEAD: usize = 64;
-/// How the kernel says that it will not, or cannot.
-const REFUSALS: [&str; 4] =
-    ["not permitted", "ermission denied", "not supported", "Unknown device type"];
 /// Of the schedule of a single run, so that it is the same every time. Campaigns draw theirs.
 const KNOWN_SEED: u64 = 17;
 /// Objections shown per promise.
@@ -56,19 +49,16 @@ struct Outcome {
 }
 
 #[test]
+#[ignore = "needs root, iproute2 and faketime; run by make test-system"]
 fn clients_of_a_cluster_on_a_failing_network_see_what_was_promised() {
     let _alone = Turn::alone();
     let runs: u64 = from_env("LALLY_NET_RUNS").unwrap_or(1);
     let time = Duration::from_secs(from_env("LALLY_NET_SECONDS").unwrap_or(34));
     let drawn = || if runs == 1 { KNOWN_SEED } else { RandomState::new().hash_one(0) };
     let seed: u64 = from_env("LALLY_NET_SEED").unwrap_or_else(drawn);
-    system_clock::can_be_set();
     let mut outcomes = Vec::new();
     for run in 0..runs {
-        let lab = match Lab::build() {
-            Ok(lab) => lab,
-            Err(why) => return skip(&why),
-        };
+        let lab = Lab::build().expect("network namespaces need root and iproute2");
         let outcome = run_once(seed.wrapping_add(run), time, &lab);
         say(&outcome.line());
         outcomes.push(outcome);
@@ -243,26 +233,11 @@ fn history_path(seed: u64) -> PathBuf {
     dir.join(format!("{seed}.jsonl"))
 }
 
-/// Whether the network of a campaign can be built; says so if not.
-pub fn can_build_network() -> bool {
-    Lab::build().inspect_err(|why| skip(why)).is_ok()
-}
-
-pub fn skip(why: &str) {
-    let refused = REFUSALS.iter().any(|refusal| why.contains(refusal));
-    let required = std::env::var_os("CI").is_some() && !refused;
-    let wanted = std::env::var_os("LALLY_NET_RESULT").is_some();
-    assert!(!required && !wanted, "no network namespaces: {why}");
-    say(&format!("SKIPPED: five nodes on a failing network: no network namespaces here: {why}"));
-}
-
 #[test]
+#[ignore = "needs root, iproute2 and faketime; run by make test-system"]
 fn a_lab_cuts_in_one_direction_and_heals() {
     let _turn = Turn::of_this_thread();
-    let lab = match Lab::build() {
-        Ok(lab) => lab,
-        Err(why) => return skip(&why),
-    };
+    let lab = Lab::build().expect("network namespaces need root and iproute2");
     let mut nodes = vec![lab.setup(0, &ARGS).start_ready()];
     nodes.push(lab.setup(1, &ARGS).start_ready());
     let write = |node: &Node| node.client().add_to("k", "v", 2).verdict();

@@ -9,7 +9,6 @@ use super::super::process::redis_client::{Redis, Reply};
 use super::super::process::ring;
 use super::super::process::turn::Turn;
 use super::super::process::wait::{PATIENCE, eventually, is};
-use super::campaign::skip;
 use super::lab::Lab;
 
 /// How many increments each client makes before, during and after the partition.
@@ -30,12 +29,10 @@ fn count(addr: SocketAddr) -> (u64, u64) {
 }
 
 #[test]
+#[ignore = "needs root, iproute2 and faketime; run by make test-system"]
 fn increments_on_both_sides_of_a_partition_are_added_up() {
     let _turn = Turn::of_this_thread();
-    let lab = match Lab::build() {
-        Ok(lab) => lab,
-        Err(why) => return skip(&why),
-    };
+    let lab = Lab::build().expect("network namespaces need root and iproute2");
     let nodes = lab.start(&REDIS);
     let addresses: Vec<_> = nodes.iter().map(address).collect();
     let is_cut = |from: usize, to: usize| (from < 2) != (to < 2);

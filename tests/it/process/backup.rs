@@ -330,10 +330,11 @@ fn a_backup_that_breaks_off_or_is_cut_leaves_nothing_and_can_be_repeated() {
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn a_full_disk_takes_no_backup_and_keeps_nothing_of_it() {
     let node = large_node(3);
     let mounted = path(node.setup(), "small");
-    let Some(disk) = SmallDisk::mount(&mounted, 1 << 20) else { return };
+    let disk = SmallDisk::mount(&mounted, 1 << 20);
     let dir = mounted.join("backup");
     for _ in 0..2 {
         backup(&dir, node.http()).refused(1, &["full", "nothing was kept"]);
@@ -385,12 +386,13 @@ fn a_backup_is_not_taken_for_a_data_directory() {
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn without_room_for_a_copy_of_the_backup_the_node_does_not_start_and_says_how_much_it_needs() {
     let node = large_node(3);
     let dir = path(node.setup(), "backup");
     succeeded(&backup(&dir, node.http()));
     let setup = starts_on(&dir);
-    let Some(disk) = SmallDisk::mount(&setup.data_dir(), 2 << 20) else { return };
+    let disk = SmallDisk::mount(&setup.data_dir(), 2 << 20);
     setup.run().refused(1, &["replay_log", "bytes free", "nothing was changed"]);
     let left = contents(&setup.data_dir());
     assert!(left.iter().all(|(name, _)| name == Path::new("LOCK")), "{left:?}");
@@ -449,11 +451,8 @@ fn check(nodes: &[Node], expected: &[(&str, Option<&str>)]) {
 }
 
 #[test]
+#[ignore = "takes two minutes; run by make forgetting"]
 fn a_backup_from_before_a_removal_that_was_forgotten_does_not_bring_the_key_back() {
-    if std::env::var_os("LALLY_TEST_FORGETTING").is_none() {
-        eprintln!("SKIPPED: takes two minutes; see `make forgetting`");
-        return;
-    }
     let _alone = Turn::alone();
     let mut nodes = ring::start(3, &["--tombstone-grace", "1m", "--max-absence", "1m"]);
     for (key, value) in [("removed", "v"), ("changed", "before"), ("kept", "v")] {

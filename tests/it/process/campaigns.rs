@@ -4,12 +4,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use super::documents::{block, root, run};
-use super::durable_names::can_trace;
 use super::turn::Turn;
-use crate::network::campaign::can_build_network;
 
 /// How the blocks begin.
-pub(super) const SYSCALLS: &str = "cargo test --test it every_system_call";
+pub(super) const SYSCALLS: &str = "cargo test --test it -- --ignored every_system_call";
 pub(super) const FAULTS: &str = "make faults";
 pub(super) const SIMULATION: &str = "cargo test --test it simulation::";
 
@@ -53,15 +51,14 @@ fn run_campaign(block: &str) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "repeats campaigns and needs root; run by make test-long"]
 fn the_campaigns_of_the_documents_run() {
     let _alone = Turn::alone();
-    for (document, begins, is_possible) in [
-        ("docs/durability.md", SYSCALLS, can_trace()),
-        ("docs/faults.md", FAULTS, can_build_network()),
-        ("docs/simulation.md", SIMULATION, true),
+    for (document, begins) in [
+        ("docs/durability.md", SYSCALLS),
+        ("docs/faults.md", FAULTS),
+        ("docs/simulation.md", SIMULATION),
     ] {
-        if is_possible {
-            run_campaign(&block(document, begins)).unwrap();
-        }
+        run_campaign(&block(document, begins)).unwrap();
     }
 }

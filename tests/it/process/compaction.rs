@@ -112,9 +112,10 @@ fn a_log_that_grows_beyond_twice_its_data_is_compacted_by_itself() {
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn without_room_for_the_copy_the_log_stays_as_it_is() {
     let setup = Setup::new();
-    let Some(disk) = SmallDisk::mount(&setup.data_dir(), 1 << 20) else { return };
+    let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     let mut node = setup.start_ready();
     let mut client = node.client();
     let value = "x".repeat(8_000);

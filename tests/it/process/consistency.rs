@@ -96,8 +96,9 @@ fn total(nodes: &[Node], counters: &[String]) -> usize {
 }
 
 /// The figure is quoted in docs/consistency.md:
-/// `cargo test --test it -- --nocapture increments_by_reading_and_writing`.
+/// `cargo test --test it -- --ignored --nocapture increments_by_reading_and_writing`.
 #[test]
+#[ignore = "measures what the documents quote; run by make test-long"]
 fn increments_by_reading_and_writing_are_lost_when_clients_are_concurrent() {
     let _alone = Turn::alone();
     for (quorum, consistency) in [("1", "default"), ("majority", "confirmed")] {

@@ -6,9 +6,8 @@
 //! restarted while the writing goes on. In the end every node holds the input, key by key.
 //!
 //! The packages are looked for below `LALLY_DATASET_ROOT`, below `target/dataset` (where
-//! `make dataset-files` unpacks them if they cannot be installed) and below `/`. Where they are
-//! missing the test is skipped and says so, unless `CI` is set: then it fails. Translations of the
-//! five shorter lists are taken; `LALLY_DATASET=all` takes every message of every list.
+//! `make dataset-files` unpacks them if they cannot be installed) and below `/`.
+//! Translations of the five shorter lists are taken; `LALLY_DATASET=all` takes every message of every list.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,14 +33,9 @@ const AHEAD: usize = 64;
 type Entries = BTreeMap<String, String>;
 
 #[test]
+#[ignore = "needs unicode-data and iso-codes; run by make dataset"]
 fn unicode_data_and_iso_codes_are_on_every_node_after_one_was_killed_in_the_middle() {
-    let Some(entries) = input() else {
-        assert!(std::env::var_os("CI").is_none(), "the data set is missing: `make dataset-files`");
-        eprintln!(
-            "SKIPPED: the packages unicode-data and iso-codes are missing; see `make dataset`"
-        );
-        return;
-    };
+    let entries = input().expect("the data set is missing: run `make dataset-files`");
     let _alone = Turn::alone();
     let foreign = entries.values().filter(|value| !value.is_ascii()).count();
     eprintln!("{} entries, {foreign} of them not ASCII", entries.len());

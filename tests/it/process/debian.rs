@@ -1,6 +1,6 @@
 //! The Debian package: built, installed, its service run as its user, removed and purged.
 //!
-//! It is installed on this machine, by root, and so only where somebody wants that: with `CI` or
+//! It is installed on this machine, by root, and so only where somebody wants that: with
 //! `LALLY_TEST_PACKAGE` set, where no package of this name is installed, and where no systemd runs that
 //! would start the service by itself. The service's command comes from the installed unit, the user too;
 //! instead of systemd this test starts it and listens to what it says. Only the ports are others.
@@ -65,10 +65,8 @@ fn builder() -> Option<String> {
 
 /// Why the package is not to be installed here.
 fn objection() -> Option<&'static str> {
-    if std::env::var_os("CI").is_none() && std::env::var_os("LALLY_TEST_PACKAGE").is_none() {
-        return Some(
-            "it would be installed on this machine: LALLY_TEST_PACKAGE=1 says that it may",
-        );
+    if std::env::var_os("LALLY_TEST_PACKAGE").is_none() {
+        return Some("it would be installed on this machine: `make debian` says that it may");
     }
     let is_root = fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
     if !is_root || !["/usr/bin/dpkg", "/usr/bin/dpkg-shlibdeps"].into_iter().all(is_there) {
@@ -87,11 +85,9 @@ struct Installed {
 }
 
 impl Installed {
-    fn build_and_install() -> Option<Self> {
+    fn build_and_install() -> Self {
         if let Some(why) = objection() {
-            assert!(std::env::var_os("CI").is_none(), "the package is not installed: {why}");
-            eprintln!("SKIPPED: the package is not installed: {why}");
-            return None;
+            panic!("cannot install the package: {why}");
         }
         let turn = Turn::of_this_thread();
         if builder().is_some_and(|builder| builder.starts_with(BUILDER)) {
@@ -113,7 +109,7 @@ impl Installed {
         let brought_user = !run("getent", &["passwd", "lally"]).status.success();
         let installed = Self { package, brought_user, _turn: turn, _dir: dir };
         installed.install();
-        Some(installed)
+        installed
     }
 
     fn install(&self) {
@@ -192,8 +188,9 @@ impl Drop for Service {
 }
 
 #[test]
+#[ignore = "installs the package on this machine; run by make debian"]
 fn the_debian_package_installs_a_service_that_keeps_its_data_until_it_is_purged() {
-    let Some(package) = Installed::build_and_install() else { return };
+    let package = Installed::build_and_install();
     let user = succeeds("getent", &["passwd", "lally"]);
     assert!(user.trim_end().ends_with("/nologin"), "{user}");
     let data = fs::metadata(DATA).unwrap();

@@ -15,7 +15,6 @@ use serde_yaml::Value as Yaml;
 
 use super::campaigns;
 use super::node::{BINARY, Node, Setup, free_port, with_free_ports};
-use super::readme::curl_is_there;
 use super::ring;
 
 /// Runs what needs Docker or systemd: `make containers`.
@@ -88,12 +87,12 @@ impl Block {
     }
 }
 
-pub(super) fn root() -> &'static Path {
+pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// The files below a directory with this ending.
-fn files(dir: &Path, ending: &str, deep: bool) -> Vec<PathBuf> {
+pub fn files(dir: &Path, ending: &str, deep: bool) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -167,8 +166,7 @@ pub(super) fn run(script: &str, dir: &Path, env: &[(&str, String)]) -> Result<()
          cargo() {{ case $1 in run) timeout 2 '{BINARY}' || [ $? = 124 ] ;; \
          test) \"$CARGO\" \"$@\" ;; esac; }}\n\
          pidof() {{ echo \"$NODE_PID\"; }}\n\
-         redis-cli() {{ if type -P redis-cli > redis-cli.path; then command redis-cli -e -p \"$REDIS_PORT\" \"$@\"; \
-         else echo 'SKIPPED: redis-cli is missing' >&2; [ -z \"${{CI:-}}\" ]; fi; }}\n\
+         redis-cli() {{ command redis-cli -e -p \"$REDIS_PORT\" \"$@\"; }}\n\
          trap 'kill $(jobs -p) 2> /dev/null || :; wait' EXIT\n{script}"
     );
     let mut command = Command::new("bash");
@@ -350,10 +348,8 @@ fn check_value(setting: &str, help: &str) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "needs redis-cli; run by make test-system"]
 fn every_block_of_the_documents_does_what_it_is_there_for() {
-    if !curl_is_there() {
-        return;
-    }
     let (mut wrong, mut ran) = (Vec::new(), 0);
     for block in blocks() {
         let listed = block.is_in(&ELSEWHERE) || block.is_in(&PARTLY);
@@ -395,9 +391,6 @@ fn every_block_that_is_not_run_here_is_there_and_has_its_test() {
 
 #[test]
 fn blocks_that_are_wrong_are_noticed() {
-    if !curl_is_there() {
-        return;
-    }
     for block in [
         "make no-such-target",
         "make sim SEED=1",

@@ -1,32 +1,13 @@
 //! Whether a file that gets its name by a rename keeps it through a power cut: its data must be synced
 //! to the device before the rename, and the directory after it, before anything else is done. Which
-//! system calls a node makes is seen with `strace`; where that is missing or not allowed the test is
-//! skipped and says so, unless `CI` is set and it is missing: then it fails.
+//! system calls a node makes is seen with `strace`.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use super::node::Setup;
 use super::wait::{PATIENCE, eventually, is};
-
-/// Whether `strace` may trace here; says so if not.
-pub fn can_trace() -> bool {
-    let mut probe = Command::new("strace");
-    match probe.args(["-o", "/dev/null", "true"]).stderr(Stdio::null()).status() {
-        Ok(status) if status.success() => true,
-        Ok(_) => {
-            eprintln!("SKIPPED: strace may not trace here");
-            false
-        }
-        Err(error) => {
-            assert!(std::env::var_os("CI").is_none(), "strace is missing: {error}");
-            eprintln!("SKIPPED: strace is missing");
-            false
-        }
-    }
-}
 
 /// The calls of one thread, one per line, as strace writes them.
 fn threads(at: &Path) -> Vec<String> {
@@ -115,10 +96,8 @@ fn names_made_durable_by(calls: &str, data: &Path, filled: &BTreeSet<PathBuf>) -
 }
 
 #[test]
+#[ignore = "needs strace; run by make test-system"]
 fn every_name_in_the_data_directory_is_durable_before_anything_is_built_on_it() {
-    if !can_trace() {
-        return;
-    }
     let setup = Setup::new();
     // Absolute, so that names are written as descriptors are shown.
     let data = setup.dir().canonicalize().unwrap().join("data");

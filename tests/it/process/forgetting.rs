@@ -33,11 +33,8 @@ pub(super) fn quarantined(node: &Node) {
 }
 
 #[test]
+#[ignore = "takes two minutes; run by make forgetting"]
 fn a_member_that_was_away_when_a_removal_was_forgotten_does_not_bring_the_key_back() {
-    if std::env::var_os("LALLY_TEST_FORGETTING").is_none() {
-        eprintln!("SKIPPED: takes two minutes; see `make forgetting`");
-        return;
-    }
     let _alone = Turn::alone();
     let mut nodes = ring::start(3, &["--tombstone-grace", "1m", "--max-absence", "1m"]);
     for key in ["removed", "kept"] {

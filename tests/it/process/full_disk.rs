@@ -8,9 +8,10 @@ use super::ring;
 use crate::small_disk::SmallDisk;
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn a_full_disk_refuses_writes_serves_reads_and_goes_on_when_there_is_space() {
     let setup = Setup::new();
-    let Some(disk) = SmallDisk::mount(&setup.data_dir(), 1 << 20) else { return };
+    let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     disk.take(512 * 1024);
     let mut node = setup.start_ready();
     let mut client = node.client();
@@ -47,9 +48,10 @@ fn a_full_disk_refuses_writes_serves_reads_and_goes_on_when_there_is_space() {
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn a_full_disk_takes_removals_which_stay_after_a_kill_and_refuses_values_all_the_while() {
     let setup = Setup::new();
-    let Some(disk) = SmallDisk::mount(&setup.data_dir(), 1 << 20) else { return };
+    let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     let mut node = with_values(setup);
     let (mut client, value) = (node.client(), small());
     disk.take_all();
@@ -117,9 +119,10 @@ fn generation(node: &Node) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn a_node_that_starts_on_a_full_disk_serves_reads_and_takes_removals() {
     let setup = Setup::new();
-    let Some(disk) = SmallDisk::mount(&setup.data_dir(), 1 << 20) else { return };
+    let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     let mut node = with_values(setup);
     let (mut client, value) = (node.client(), small());
     disk.take_all();
@@ -155,9 +158,10 @@ fn a_node_that_starts_on_a_full_disk_serves_reads_and_takes_removals() {
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn a_member_that_starts_on_a_full_disk_comes_back_into_its_cluster() {
     let setup = Setup::new();
-    let Some(disk) = SmallDisk::mount(&setup.data_dir(), 1 << 20) else { return };
+    let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     let mut node = setup.start_ready();
     node.client().add("k", "v").succeeded();
     let other = Setup::new().seed(node.grpc()).start_ready();

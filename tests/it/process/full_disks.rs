@@ -36,10 +36,11 @@ fn fill(clients: &mut [Client], value: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn three_nodes_that_start_on_a_full_disk_serve_reads_and_take_removals_after_a_stop_and_a_kill() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("disk");
-    let Some(disk) = SmallDisk::mount(&root, 4 << 20) else { return };
+    let disk = SmallDisk::mount(&root, 4 << 20);
     disk.take(1 << 20);
     let setup = |i: usize| {
         Setup::new().args(["--data-dir".to_owned(), root.join(i.to_string()).display().to_string()])
@@ -110,9 +111,10 @@ fn is_answered_for_until_there_is_space(node: &Node, other: &Node, disk: &SmallD
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn a_member_whose_disk_was_filled_while_it_was_away_answers_with_what_others_hold() {
     let setup = Setup::new();
-    let Some(disk) = SmallDisk::mount(&setup.data_dir(), 1 << 20) else { return };
+    let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     let other = Setup::new().start_ready();
     let mut node = setup.seed(other.grpc()).start_ready();
     wait_joined([&node, &other]);
@@ -129,9 +131,10 @@ fn a_member_whose_disk_was_filled_while_it_was_away_answers_with_what_others_hol
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn a_node_whose_disk_is_too_small_for_what_it_joins_answers_with_what_others_hold() {
     let setup = Setup::new();
-    let Some(disk) = SmallDisk::mount(&setup.data_dir(), 1 << 20) else { return };
+    let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     disk.take(800_000);
     let other = Setup::new().start_ready();
     for i in 0..5 {

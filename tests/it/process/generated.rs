@@ -1,20 +1,9 @@
 //! Completions and man pages, read by the programs that they are for.
-//!
-//! What is not installed is skipped, and says so, unless `CI` is set and it is `bash`: then it fails.
 
 use std::fs;
 use std::process::Command;
 
 use super::node::Setup;
-
-/// Whether there is such a program; says so if not.
-fn is_there(program: &str, version: &str) -> bool {
-    let found = Command::new(program).arg(version).output().is_ok_and(|o| o.status.success());
-    if !found {
-        eprintln!("SKIPPED: {program} is missing");
-    }
-    found
-}
 
 /// What a command of the binary prints.
 fn printed(args: &[&str]) -> String {
@@ -24,15 +13,12 @@ fn printed(args: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs zsh and fish; run by make test-system"]
 fn completions_are_scripts_that_their_shells_can_read() {
     let place = tempfile::tempdir().unwrap();
     for (shell, check) in [("bash", "-n"), ("zsh", "-n"), ("fish", "--no-execute")] {
         let script = place.path().join(shell);
         fs::write(&script, printed(&["completions", shell])).unwrap();
-        if !is_there(shell, "--version") {
-            assert!(shell != "bash" || std::env::var_os("CI").is_none(), "bash is missing");
-            continue;
-        }
         let read = Command::new(shell).arg(check).arg(&script).output().unwrap();
         assert!(read.status.success() && read.stderr.is_empty(), "{shell}: {read:?}");
     }
@@ -40,9 +26,6 @@ fn completions_are_scripts_that_their_shells_can_read() {
 
 #[test]
 fn bash_completes_commands_and_flags() {
-    if !is_there("bash", "--version") {
-        return;
-    }
     let place = tempfile::tempdir().unwrap();
     let script = place.path().join("lally.bash");
     fs::write(&script, printed(&["completions", "bash"])).unwrap();
@@ -74,6 +57,7 @@ fn an_unknown_shell_is_refused_with_those_that_there_are() {
 }
 
 #[test]
+#[ignore = "needs groff and man; run by make test-system"]
 fn each_command_has_a_man_page_that_groff_renders_without_a_complaint() {
     let place = tempfile::tempdir().unwrap();
     let dir = place.path().join("share/man1");
@@ -87,9 +71,6 @@ fn each_command_has_a_man_page_that_groff_renders_without_a_complaint() {
         assert!(names.iter().any(|there| there == name), "{names:?}");
     }
     assert_eq!(printed(&["man"]), fs::read_to_string(dir.join("lally.1")).unwrap());
-    if !is_there("groff", "--version") {
-        return;
-    }
     for name in &names {
         let page = dir.join(name);
         let rendered = Command::new("groff")
@@ -98,9 +79,6 @@ fn each_command_has_a_man_page_that_groff_renders_without_a_complaint() {
             .output()
             .unwrap();
         assert!(rendered.status.success() && rendered.stderr.is_empty(), "{name}: {rendered:?}");
-    }
-    if !is_there("man", "--version") {
-        return;
     }
     let page = dir.join("lally-config-show.1");
     let shown = Command::new("man").arg("-l").arg(&page).env("MANPAGER", "cat").output().unwrap();

@@ -340,16 +340,6 @@ fn a_webhook_that_begins_hears_nothing_of_what_was_before() {
     receiver.wait_for(&keys);
 }
 
-/// Whether there is a Python; says so if not.
-fn python_is_there() -> bool {
-    let found = Command::new("python3").arg("--version").output().is_ok_and(|o| o.status.success());
-    assert!(found || std::env::var_os("CI").is_none(), "python3 is missing");
-    if !found {
-        eprintln!("SKIPPED: python3 is missing");
-    }
-    found
-}
-
 /// The blocks of the reference in this language.
 fn blocks(language: &str) -> Vec<&'static str> {
     let begins = format!("```{language}\n");
@@ -368,10 +358,8 @@ impl Drop for Running {
 }
 
 #[test]
+#[ignore = "needs python3; run by make test-system"]
 fn the_receiver_of_the_reference_believes_the_node_of_the_reference_and_nobody_else() {
-    if !python_is_there() {
-        return;
-    }
     let setup = Setup::new();
     let place = |name: &str| setup.dir().join(name);
     fs::write(place("receiver.py"), blocks("python")[0]).unwrap();

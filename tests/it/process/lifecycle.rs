@@ -112,14 +112,10 @@ fn the_files_of_the_data_directory_are_for_the_owner_alone() {
 
 /// In a mount namespace of its own, the node has its log on a mount point.
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn a_log_that_is_a_mount_point_is_replaced_like_any_other() {
     let bind = "mkdir -p disk lally-data/log && mount --bind disk lally-data/log";
     let unshare = ["unshare", "--mount", "sh", "-c"];
-    let can = Command::new(unshare[0]).args(&unshare[1..]).arg("mount -t tmpfs none /mnt").status();
-    if !can.is_ok_and(|status| status.success()) {
-        eprintln!("SKIPPED: this user may not mount anything");
-        return;
-    }
     let script = format!("{bind} && exec \"$0\" \"$@\"");
     let setup = Setup::new().under([&unshare[..], &[&script]].concat());
     let disk = setup.dir().join("disk");
@@ -373,14 +369,13 @@ fn the_identity_of_a_node_outlives_its_process() {
 
 /// The owner's node could not start on files that root has left there.
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn root_does_not_write_into_the_data_directory_of_another_user() {
     let node = Setup::new().start_ready();
     let (setup, data_dir) = (node.setup().clone(), node.setup().data_dir());
     drop(node);
-    if std::os::unix::fs::chown(data_dir.join("LOCK"), Some(12_345), None).is_err() {
-        eprintln!("SKIPPED: not root");
-        return;
-    }
+    std::os::unix::fs::chown(data_dir.join("LOCK"), Some(12_345), None)
+        .expect("this test needs root");
     let before = contents(&data_dir);
     setup.run().refused(1, &["lally-data", "belongs to the user 12345", "sudo -u"]);
     setup.run_command(["log", "repair", "lally-data"]).refused(1, &["sudo -u '#12345'"]);

@@ -62,9 +62,10 @@ fn a_stop_does_not_hide_that_the_log_is_gone() {
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn a_node_whose_volume_turns_read_only_ends_with_an_error_although_nobody_writes() {
     let setup = Setup::new();
-    let Some(disk) = SmallDisk::mount(&setup.data_dir(), 8 << 20) else { return };
+    let disk = SmallDisk::mount(&setup.data_dir(), 8 << 20);
     let node = setup.start_ready();
     node.client().add("k", "v").succeeded();
     disk.make_read_only();

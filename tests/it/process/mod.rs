@@ -36,7 +36,7 @@ mod content;
 mod crowds;
 mod dataset;
 mod debian;
-mod documents;
+pub mod documents;
 pub(super) mod durable_names;
 mod expiry;
 mod faults;

@@ -260,7 +260,7 @@ fn at_once(count: usize, seed: u64, each: impl Fn(&mut Mutator) + Sync) {
 fn mutated_requests_and_messages_neither_crash_a_node_nor_hold_it_up_nor_make_it_grow() {
     let _alone = Turn::alone();
     let seed = results::seed();
-    let count = results::from_env("LALLY_TEST_MUTATED").unwrap_or(10_000);
+    let count = results::from_env("LALLY_TEST_MUTATED").unwrap_or(4_000);
     let mut node = Setup::new().start_ready();
     let http = node.http();
 

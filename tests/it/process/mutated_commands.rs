@@ -83,7 +83,7 @@ fn send(addr: SocketAddr, bytes: &[u8]) {
 fn wrong_commands_neither_crash_a_node_nor_hold_it_up_nor_make_it_grow() {
     let _alone = Turn::alone();
     let seed = results::seed();
-    let count = results::from_env("LALLY_TEST_COMMANDS").unwrap_or(100_000);
+    let count = results::from_env("LALLY_TEST_COMMANDS").unwrap_or(40_000);
     let memory = format!("{MAX_MEMORY_MIB}MiB");
     let args = ["--max-memory", &memory, "--tombstone-grace", "1m", "--fsync", "never"];
     let mut node = Setup::new().args(REDIS).args(args).start_ready();

@@ -1,7 +1,7 @@
 //! Nodes that find each other by name: shared names, names that stop resolving, and resolvers that hang.
 //!
 //! Each node runs in a mount namespace with its own `/etc/hosts` and `/etc/resolv.conf`, which the test changes while
-//! the node runs. That needs root and the right to mount. Elsewhere these tests are skipped and say so.
+//! the node runs. That needs root and the right to mount.
 
 use std::fmt::Write;
 use std::fs;
@@ -31,17 +31,15 @@ struct Names {
 }
 
 impl Names {
-    /// No names and no DNS server. `None` if mount namespaces are not available.
-    fn new() -> Option<Self> {
+    /// No names and no DNS server.
+    fn new() -> Self {
         let names = Self { dir: TempDir::new().unwrap(), port: free_port(), silent: None };
         names.list(&[]);
         names.resolve_by(names.server());
         let possible = Command::new("unshare").args(names.wrapper()).arg("true").output();
         let possible = possible.is_ok_and(|output| output.status.success());
-        if !possible {
-            eprintln!("SKIPPED: no mount namespace with an /etc/hosts of its own here (not root?)");
-        }
-        possible.then_some(names)
+        assert!(possible, "cannot create a mount namespace: this test needs root");
+        names
     }
 
     /// From now on exactly these names resolve. A name may be listed with several addresses.
@@ -110,8 +108,9 @@ fn shared(network: u8) -> [(&'static str, Ipv4Addr); 3] {
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn nodes_that_share_a_seed_name_are_one_cluster_also_after_all_got_new_addresses() {
-    let Some(names) = Names::new() else { return };
+    let names = Names::new();
     names.list(&shared(0));
     let seeded = |node| names.setup(at(0, node)).seed(names.seed("peers.test"));
     let mut nodes: Vec<Node> = [2, 3, 1].map(|node| seeded(node).start()).into();
@@ -137,8 +136,9 @@ fn nodes_that_share_a_seed_name_are_one_cluster_also_after_all_got_new_addresses
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn a_node_behind_the_shared_name_needs_a_certificate_of_the_cluster() {
-    let Some(names) = Names::new() else { return };
+    let names = Names::new();
     let [ours, theirs] = [0, 1].map(|_| Setup::new());
     for authority in [&ours, &theirs] {
         made(&authority.run_command(["tls", "init"]));
@@ -165,8 +165,9 @@ fn a_node_behind_the_shared_name_needs_a_certificate_of_the_cluster() {
 
 /// This is an easy mistake to make.
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn a_node_that_advertises_the_shared_name_says_what_is_wrong() {
-    let Some(names) = Names::new() else { return };
+    let names = Names::new();
     names.list(&shared(0)[..2]);
     let start = |node| {
         let setup = names.setup(at(0, node)).args(["--advertise-addr", "peers.test"]);
@@ -207,8 +208,9 @@ fn see_each_other(nodes: &[Node]) {
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn members_take_writes_together_while_their_names_do_not_resolve() {
-    let Some(mut names) = Names::new() else { return };
+    let mut names = Names::new();
     let mut nodes = named(&names);
     for is_hanging in [false, true] {
         names.list(&[]);
@@ -228,8 +230,9 @@ fn members_take_writes_together_while_their_names_do_not_resolve() {
 }
 
 #[test]
+#[ignore = "needs root; run by make test-system"]
 fn a_node_starts_and_ends_soon_although_the_resolver_hangs() {
-    let Some(mut names) = Names::new() else { return };
+    let mut names = Names::new();
     names.hang();
     for bind in [at(0, 1), Ipv4Addr::UNSPECIFIED] {
         let began = Instant::now();

@@ -1,11 +1,11 @@
 //! More requests than a node works on at a time: what is above the cap is refused at once, with 503
 //! and `Retry-After`, and costs those that are served nothing.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 
 use super::client::{Client, Reply, open, read_reply};
@@ -88,23 +88,19 @@ fn send_bodies(requests: &mut [Awaited], node: &Node) {
     wait_in_flight(node, requests.len());
 }
 
-/// Whether this process and those it starts may have as many connections as the test needs.
-fn may_open(connections: usize) -> bool {
-    let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
-    let line = limits.lines().find(|line| line.starts_with("Max open files"));
-    let soft = line.and_then(|line| line.split_whitespace().nth(3)?.parse::<usize>().ok());
-    let may = soft.is_none_or(|soft| soft >= connections);
-    if !may {
-        eprintln!("SKIPPED: this process may not have {connections} files open (ulimit -n)");
-    }
-    may
+/// Raises the limit of open files of this process as far as it may.
+fn allow_open_files(needed: usize) {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    assert!(
+        maximum.is_none_or(|most| most >= needed as u64),
+        "this test needs `ulimit -n {needed}`"
+    );
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
 }
 
 #[test]
 fn above_the_cap_requests_are_refused_at_once_and_those_below_it_are_answered() {
-    if !may_open(2 * CAP) {
-        return;
-    }
+    allow_open_files(2 * CAP);
     let _alone = Turn::alone();
     let nodes = ring::start(2, &[]);
     let addr = nodes[0].http();
@@ -156,9 +152,7 @@ fn above_the_cap_requests_are_refused_at_once_and_those_below_it_are_answered() 
 
 #[test]
 fn clients_that_write_and_hang_up_have_so_many_writes_under_way_and_no_more() {
-    if !may_open(2 * CAP) {
-        return;
-    }
+    allow_open_files(2 * CAP);
     let _alone = Turn::alone();
     let nodes = ring::start(2, &[]);
     nodes[0].client().add("k", "v").succeeded();

@@ -95,7 +95,7 @@ fn configuration(begins: &str, nodes: &[Node]) -> (String, SocketAddr) {
     (text.replace("*:8080", &addr.to_string()), addr)
 }
 
-fn nginx(dir: &Path, nodes: &[Node]) -> Option<(Program, SocketAddr)> {
+fn nginx(dir: &Path, nodes: &[Node]) -> (Program, SocketAddr) {
     let (text, addr) = configuration("upstream lally", nodes);
     let temporary: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path {0}/{kind};\n", dir.display()))
@@ -111,10 +111,10 @@ fn nginx(dir: &Path, nodes: &[Node]) -> Option<(Program, SocketAddr)> {
     let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
     let mut command = Command::new("nginx");
     command.env("PATH", path).arg("-p").arg(dir).arg("-c").arg(file);
-    Some((Program::start(&mut command)?, addr))
+    (Program::start(&mut command), addr)
 }
 
-fn haproxy(dir: &Path, nodes: &[Node]) -> Option<(Program, SocketAddr)> {
+fn haproxy(dir: &Path, nodes: &[Node]) -> (Program, SocketAddr) {
     let (text, addr) = configuration("defaults", nodes);
     let file = dir.join("haproxy.cfg");
     // What goes wrong is in the output of the test.
@@ -124,17 +124,17 @@ fn haproxy(dir: &Path, nodes: &[Node]) -> Option<(Program, SocketAddr)> {
     let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
     let mut command = Command::new("haproxy");
     command.env("PATH", path).args(["-db", "-f"]).arg(file);
-    Some((Program::start(&mut command)?, addr))
+    (Program::start(&mut command), addr)
 }
 
 #[test]
+#[ignore = "needs nginx and haproxy; run by make test-system"]
 fn a_rolling_restart_fails_no_request_and_loses_no_write() {
     let mut nodes = ring::start(3, &["--shutdown-delay", "1s"]);
     let dir = tempfile::tempdir().unwrap();
     let proxies = [nginx(dir.path(), &nodes), haproxy(dir.path(), &nodes)];
     let mut targets = vec![("direct", nodes.iter().map(Node::http).collect())];
-    for (name, proxy) in ["nginx", "haproxy"].into_iter().zip(&proxies) {
-        let Some((_, addr)) = proxy else { continue };
+    for (name, (_, addr)) in ["nginx", "haproxy"].into_iter().zip(&proxies) {
         eventually(&format!("{name} answers"), PATIENCE, || {
             match Client::new(*addr).try_send("GET", "/readyz", &[], b"") {
                 Ok(reply) if reply.status == 200 => Ok(()),

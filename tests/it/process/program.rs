@@ -6,17 +6,10 @@ use std::process::{Child, Command, Stdio};
 pub struct Program(Child);
 
 impl Program {
-    /// Starts a program that may not be installed. Then the test says so and is skipped, but fails in CI.
-    pub fn start(command: &mut Command) -> Option<Self> {
-        let name = command.get_program().to_string_lossy().into_owned();
-        match command.stdin(Stdio::null()).spawn() {
-            Ok(process) => Some(Self(process)),
-            Err(error) => {
-                assert!(std::env::var_os("CI").is_none(), "{name}: {error}");
-                eprintln!("SKIPPED: {name} does not start: {error}");
-                None
-            }
-        }
+    /// Starts it. The test fails if it is not installed.
+    pub fn start(command: &mut Command) -> Self {
+        let started = command.stdin(Stdio::null()).spawn();
+        Self(started.unwrap_or_else(|error| panic!("cannot start {command:?}: {error}")))
     }
 }
 

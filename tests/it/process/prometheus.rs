@@ -23,8 +23,8 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts with these settings in a directory, if it is installed.
-    fn start(dir: &Path, settings: &str) -> Option<Self> {
+    /// Starts with these settings in a directory.
+    fn start(dir: &Path, settings: &str) -> Self {
         let file = dir.join("prometheus.yml");
         std::fs::write(&file, settings).unwrap();
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
@@ -35,7 +35,7 @@ impl Prometheus {
             .arg(format!("--web.listen-address={addr}"))
             .stdout(Stdio::null())
             .stderr(std::fs::File::create(dir.join("prometheus.log")).unwrap());
-        Some(Self { _process: Program::start(&mut command)?, addr })
+        Self { _process: Program::start(&mut command), addr }
     }
 
     fn ask(&self, method: &str, path: &str, form: &str) -> Result<Json, String> {
@@ -68,6 +68,7 @@ fn expressions(of: &Json, found: &mut Vec<String>) {
 }
 
 #[test]
+#[ignore = "needs prometheus; run by make test-system"]
 fn prometheus_reads_the_nodes_and_knows_the_rules_and_the_dashboard() {
     let nodes = ring::start(3, &[]);
     nodes[0].client().add("key", "value").succeeded();
@@ -80,7 +81,7 @@ fn prometheus_reads_the_nodes_and_knows_the_rules_and_the_dashboard() {
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/prometheus/lally-alerts.yml");
     let settings = format!("{GLOBAL}rule_files: ['{}']\n{settings}", rules.display());
     let dir = tempfile::tempdir().unwrap();
-    let Some(prometheus) = Prometheus::start(dir.path(), &settings) else { return };
+    let prometheus = Prometheus::start(dir.path(), &settings);
 
     eventually("all nodes are read", PATIENCE, || {
         let up = prometheus.query("up{job=\"lally\"} == 1")?;

@@ -1,8 +1,7 @@
 //! What the README and the API reference tell people to type does what they say.
 //!
 //! The command lines are taken from the documents; only ports, paths and the name of the program
-//! are replaced. Needs `curl`; where that is missing the tests are skipped and say so, unless `CI`
-//! is set: then they fail.
+//! are replaced. Needs `curl`.
 
 use std::process::Command;
 
@@ -15,16 +14,6 @@ const README: &str = include_str!("../../../README.md");
 const API: &str = include_str!("../../../docs/api.md");
 const BACKUP: &str = include_str!("../../../docs/backup.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
-
-/// Whether there is a `curl`; says so if not.
-pub(super) fn curl_is_there() -> bool {
-    let found = Command::new("curl").arg("--version").output().is_ok_and(|o| o.status.success());
-    assert!(found || std::env::var_os("CI").is_none(), "curl is missing");
-    if !found {
-        eprintln!("SKIPPED: curl is missing");
-    }
-    found
-}
 
 /// The lines of a document that begin like this, without comments.
 fn lines<'a>(document: &'a str, begins: &'a str) -> impl Iterator<Item = &'a str> {
@@ -114,9 +103,6 @@ fn the_backups_of_the_documents_are_made_and_nodes_start_on_them() {
 
 #[test]
 fn the_calls_of_the_readme_and_of_the_reference_succeed_on_one_node() {
-    if !curl_is_there() {
-        return;
-    }
     let node = Setup::new().start_ready();
     let mut called = 0;
     for document in [README, API, OPERATIONS] {
@@ -136,9 +122,6 @@ fn the_calls_of_the_readme_and_of_the_reference_succeed_on_one_node() {
 
 #[test]
 fn the_three_nodes_of_the_readme_form_a_cluster_that_takes_its_calls() {
-    if !curl_is_there() {
-        return;
-    }
     let mut nodes: Vec<Node> = Vec::new();
     for line in lines(README, "target/release/lally --data-dir /tmp/") {
         let mut setup = Setup::new();

@@ -9,7 +9,6 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::node::{Finished, Node, Setup, with_free_ports};
-use super::readme::curl_is_there;
 use super::ring;
 use super::wait::{PATIENCE, eventually, is};
 
@@ -148,9 +147,6 @@ fn the_command_line_shows_its_token_and_believes_the_authority_it_is_given() {
 
 #[test]
 fn curl_speaks_to_a_node_in_tls() {
-    if !curl_is_there() {
-        return;
-    }
     let Closed { setup, writer, .. } = closed();
     let node = setup.args(TOKENS).args(HTTP_TLS).start_or_end().unwrap();
     let url = format!("https://localhost:{}/add", node.http().port());
@@ -351,9 +347,6 @@ fn what_is_made_is_for_its_owner_only_and_nothing_is_overwritten() {
 /// running behind them.
 #[test]
 fn the_three_closed_nodes_of_the_documents_are_a_cluster() {
-    if !curl_is_there() {
-        return;
-    }
     let page = include_str!("../../../docs/security.md");
     let (_, block) = page.split_once("```sh\n").unwrap();
     let (block, _) = block.split_once("```").unwrap();

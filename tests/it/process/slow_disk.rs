@@ -1,12 +1,11 @@
 //! A disk that takes six seconds to force data: with `everysec`, what is acknowledged is never more
 //! than two seconds ahead of it; then writes are refused, and taken again when it has caught up. And one
-//! that takes as long for a write: nobody waits for it but who writes. `strace` makes the disk slow; where it cannot, the test is skipped and says so.
+//! that takes as long for a write: nobody waits for it but who writes. `strace` makes the disk slow.
 
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::durable_names::can_trace;
 use super::node::{Setup, file_with};
 use super::ring::{wait_equal, wait_joined};
 use super::wait::{PATIENCE, eventually, is};
@@ -18,10 +17,8 @@ fn metric(text: &str, name: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "needs strace; run by make test-system"]
 fn a_disk_that_falls_behind_stops_acknowledgements_and_not_reads() {
-    if !can_trace() {
-        return;
-    }
     let slow = "inject=fdatasync:delay_enter=6000000:when=1";
     // Detached (-D), so that signals reach the node.
     let wrapper = ["strace", "-D", "-f", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", slow];
@@ -74,10 +71,8 @@ fn hanging(setup: &Setup) -> Setup {
 /// Also where a single thread serves, which has answers to send when the disk holds it up: the writer's
 /// requests come four at a time.
 #[test]
+#[ignore = "needs strace; run by make test-system"]
 fn a_disk_that_hangs_in_a_write_holds_up_no_other_request() {
-    if !can_trace() {
-        return;
-    }
     let setup = Setup::new().args(["--worker-threads", "1"]);
     let mut node = setup.clone().start_ready();
     node.client().add("there", "1").succeeded();
@@ -108,10 +103,8 @@ fn a_disk_that_hangs_in_a_write_holds_up_no_other_request() {
 /// A write to it waits, and what comes behind that. Until it has answered, the node that was asked must not pass
 /// for one that can be stopped.
 #[test]
+#[ignore = "needs strace; run by make test-system"]
 fn a_replica_whose_disk_hangs_answers_reads_and_is_known_to_lack_writes() {
-    if !can_trace() {
-        return;
-    }
     let asked = Setup::new().start_ready();
     let setup = Setup::new().seed(asked.grpc());
     let mut replica = setup.clone().start_ready();
@@ -136,10 +129,8 @@ fn a_replica_whose_disk_hangs_answers_reads_and_is_known_to_lack_writes() {
 
 /// The disk of the node that is asked is quick, that of the other one slow.
 #[test]
+#[ignore = "needs strace; run by make test-system"]
 fn a_replica_that_takes_long_says_so_with_who_asked_and_the_trace_of_the_request() {
-    if !can_trace() {
-        return;
-    }
     let asked = Setup::new().start_ready();
     let slow = "inject=fdatasync,fsync:delay_enter=300000";
     let calls = "trace=fdatasync,fsync";

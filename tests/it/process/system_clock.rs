@@ -1,8 +1,7 @@
 //! Nodes whose machines' clocks are set wrong, also while they run.
 //!
 //! `libfaketime` tells them the time, as a file says. The time since the machine started is not touched:
-//! no administrator can set that either. Where it is missing a test is skipped and says so, unless `CI` is
-//! set: then it fails.
+//! no administrator can set that either.
 
 use std::fs;
 use std::path::Path;
@@ -24,19 +23,9 @@ fn library() -> Option<String> {
     here.and_then(|path| path.to_str().map(str::to_owned))
 }
 
-/// Whether clocks can be set; if not, it says so.
-pub fn can_be_set() -> bool {
-    let found = library().is_some();
-    if !found {
-        eprintln!("skipped: no clock is set wrong without libfaketime (apt-get install faketime)");
-    }
-    assert!(found || std::env::var_os("CI").is_none(), "libfaketime is missing");
-    found
-}
-
 /// The same node with a system clock of its own, which is right until it is [`set`].
 pub fn own(setup: Setup) -> Setup {
-    let Some(library) = library() else { return setup };
+    let library = library().expect("libfaketime is missing (Debian: faketime)");
     let file = setup.dir().join("clock");
     set(setup.dir(), 0);
     setup
@@ -73,10 +62,8 @@ fn is_now(stamp: i64) -> bool {
 }
 
 #[test]
+#[ignore = "needs faketime; run by make test-system"]
 fn a_node_whose_clock_is_wrong_for_a_while_stays_in_its_cluster() {
-    if !can_be_set() {
-        return;
-    }
     let nodes = three();
     for (n, ahead) in [HOUR, -HOUR, 30 * 24 * HOUR].into_iter().enumerate() {
         set(nodes[2].setup().dir(), ahead);
@@ -100,10 +87,8 @@ fn a_node_whose_clock_is_wrong_for_a_while_stays_in_its_cluster() {
 
 /// While the node runs, or with a restart in between.
 #[test]
+#[ignore = "needs faketime; run by make test-system"]
 fn a_node_that_ran_with_a_wrong_clock_gets_a_second_member() {
-    if !can_be_set() {
-        return;
-    }
     for (wrong, restarts) in [(YEAR, true), (YEAR, false), (-YEAR, true)] {
         let setup = own(Setup::new());
         set(setup.dir(), wrong);
@@ -137,10 +122,8 @@ fn a_node_that_ran_with_a_wrong_clock_gets_a_second_member() {
 
 /// What it holds was stamped next year, and what the cluster holds was not.
 #[test]
+#[ignore = "needs faketime; run by make test-system"]
 fn a_backup_with_stamps_from_the_future_is_restored_into_a_cluster() {
-    if !can_be_set() {
-        return;
-    }
     let setup = own(Setup::new());
     set(setup.dir(), YEAR);
     let mut old = setup.start_ready();

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::sync::{Arc, Condvar, Mutex, Weak};
 
 /// Tests with running nodes at the same time.
-const PLACES: usize = 2;
+const PLACES: usize = 4;
 
 struct Hall {
     free: usize,

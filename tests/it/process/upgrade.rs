@@ -110,10 +110,9 @@ fn stop(node: &mut Node) {
 }
 
 #[test]
+#[ignore = "needs the previous release; run by make upgrade"]
 fn a_rolling_upgrade_loses_no_acknowledged_write() {
-    let Some(previous) = from_env::<PathBuf>("LALLY_TEST_PREVIOUS") else {
-        return say("SKIPPED: the rolling upgrade needs the previous release; run `make upgrade`");
-    };
+    let previous: PathBuf = from_env("LALLY_TEST_PREVIOUS").expect("run `make upgrade`");
     let present = from_env("LALLY_TEST_PRESENT").unwrap_or(PathBuf::from(BINARY));
     let _alone = Turn::alone();
     let setup = || {

@@ -95,7 +95,7 @@ fn serve(stream: TcpStream, page: &str) -> std::io::Result<Option<String>> {
 }
 
 /// Has a real browser open the page, whose origin is `http://localhost:PORT` of this listener.
-fn opened_in_browser(listener: TcpListener, node: &Node) -> Option<Vec<String>> {
+fn opened_in_browser(listener: TcpListener, node: &Node) -> Vec<String> {
     let page = PAGE.replace("NODE", &node.http().to_string());
     let origin = format!("http://localhost:{}", listener.local_addr().unwrap().port());
     let (report, reported) = mpsc::sync_channel(1);
@@ -119,12 +119,13 @@ fn opened_in_browser(listener: TcpListener, node: &Node) -> Option<Vec<String>> 
         // It does not start as root otherwise.
         command.arg("--no-sandbox");
     }
-    let _browser = Program::start(command.arg(origin))?;
+    let _browser = Program::start(command.arg(origin));
     let report = reported.recv_timeout(BROWSER_PATIENCE).expect("the page reports nothing");
-    Some(report.lines().map(str::to_owned).collect())
+    report.lines().map(str::to_owned).collect()
 }
 
 #[test]
+#[ignore = "needs chromium; run by make test-system"]
 fn in_a_real_browser_only_pages_of_allowed_origins_read_and_write() {
     for is_allowed in [false, true] {
         let listener = TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
@@ -133,7 +134,7 @@ fn in_a_real_browser_only_pages_of_allowed_origins_read_and_write() {
         let allowed = if is_allowed { origin } else { other };
         let node = Setup::new().args(["--allowed-origins", &allowed]).start_ready();
         node.client().add("secret", "of the user").succeeded();
-        let Some(report) = opened_in_browser(listener, &node) else { return };
+        let report = opened_in_browser(listener, &node);
         let [_, written, read, cluster] = &report[..] else { panic!("{report:?}") };
         let value = node.client().get("k").value();
         if is_allowed {

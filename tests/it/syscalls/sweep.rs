@@ -1,6 +1,6 @@
 //! Every target, one injury after the other; and the result.
 //!
-//! `cargo test` makes a fixed sample of the runs, `make syscalls` all of them, and writes what came of
+//! `make test-system` makes a fixed sample of the runs, `make syscalls` all of them, and writes what came of
 //! them below `docs/results`. `LALLY_SYSCALLS_ONLY` picks those whose line contains a text.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,6 @@ use super::calls::Call;
 use super::plan::{Plan, plan};
 use super::scenes::{CHANGING, Injury, Run, Scene, Template, run};
 use super::verdict::{Class, hit, judge};
-use crate::process::durable_names::can_trace;
 use crate::results::{self, from_env, say};
 
 /// Runs without injuries of each script.
@@ -63,10 +62,8 @@ struct Results {
 }
 
 #[test]
+#[ignore = "needs strace; run by make test-system"]
 fn every_system_call_that_fails_or_kills_a_node_loses_nothing_and_is_not_passed_over_in_silence() {
-    if !can_trace() {
-        return;
-    }
     let began = Instant::now();
     let is_full = std::env::var_os("LALLY_SYSCALLS").is_some();
     let only: String = from_env("LALLY_SYSCALLS_ONLY").unwrap_or_default();
