@@ -74,6 +74,12 @@ impl Credentials {
                 "clients send their tokens in the clear: set http_tls_cert and http_tls_key, or use a TLS proxy"
             );
         }
+        // Also on the loopback interface: the tokens show that not every local process is trusted.
+        if tokens.is_some() && !peers {
+            tracing::warn!(
+                "tokens do not protect the gRPC port: any process that can connect to it can join the cluster, and read and change all data; set peer_tls_ca, peer_tls_cert and peer_tls_key, see `lally tls init --help`"
+            );
+        }
     }
 
     /// The access control for clients.

@@ -272,6 +272,19 @@ fn listening_beyond_the_loopback_needs_tokens_and_certificates_or_the_word_that_
 }
 
 #[test]
+fn tokens_without_tls_between_nodes_get_a_warning_also_on_the_loopback() {
+    let Closed { setup, .. } = closed();
+    let warning = |args: &[&str]| {
+        let log = setup.clone().args(args).start().log();
+        log.lines().find(|line| line.contains("WARN") && line.contains("gRPC")).map(str::to_owned)
+    };
+    let said = warning(&TOKENS).expect("no warning");
+    assert!(said.contains("all data") && said.contains("peer_tls_ca"), "{said}");
+    assert_eq!(warning(&[&TOKENS[..], &PEER_TLS].concat()), None);
+    assert_eq!(warning(&[]), None);
+}
+
+#[test]
 fn what_cannot_be_used_is_refused_before_anything_is_touched() {
     let Closed { setup, .. } = closed();
     let dir = setup.dir();
