@@ -65,7 +65,8 @@ pub trait ClientApi: Send + Sync + 'static {
     async fn remove(&self, key: Key, options: RequestOptions) -> Result<Answer, ClientError>;
 
     /// Some live keys, in the order of a listing: the same on every node, and not that of their text. Lists what this
-    /// node holds. A page may be shorter than asked, or empty, although more follow.
+    /// node holds. If the keys are rare among many, a page may be short or empty although more follow: see
+    /// [`KeyPage::fill`].
     async fn list(&self, listing: Listing) -> Result<KeyPage, ClientError>;
 
     /// Runs a program. One that only reads runs on this node, any other one on the home node.

@@ -92,7 +92,8 @@ pub trait Store: Send + Sync + 'static {
 
     /// At most `limit` live keys with this prefix, in the order of a listing. A page may be shorter, and may even be
     /// empty, although more keys follow: each call looks at a small part of the keys only. Keys that share a
-    /// [`Cursor`] are returned together, even beyond the limit. This default is correct, but scans all keys.
+    /// [`Cursor`] are returned together, even beyond the limit. [`KeyPage::examined`] should say how much work the call
+    /// was. This default is correct, but scans all keys.
     fn list(&self, from: Cursor, prefix: &[u8], limit: usize, now: Timestamp) -> KeyPage {
         let is_live = |key: &Key| {
             let all = ReadTarget::Members { key: key.clone(), after: None, limit: usize::MAX };

@@ -260,9 +260,16 @@ impl Store for TableStore {
     }
 
     fn list(&self, from: Cursor, prefix: &[u8], limit: usize, now: Timestamp) -> KeyPage {
-        let number = table_of(KeyHash::from_u64(from.first_hash()));
-        let Some(table) = self.tables.get(number) else { return KeyPage::default() };
-        KeyPage::of(table.read().list(from, prefix, limit, now), limit, start_of(number + 1))
+        let first = table_of(KeyHash::from_u64(from.first_hash()));
+        let mut tables = self.tables.iter().enumerate().skip(first);
+        // Most tables of a small store are empty.
+        let Some((number, table)) = tables.find(|(_, table)| table.read().own.len() > 0) else {
+            return KeyPage::default();
+        };
+        let from = if number == first { from } else { start_of(number).unwrap_or(from) };
+        let table = table.read();
+        let page = KeyPage::of(table.list(from, prefix, limit, now), limit, start_of(number + 1));
+        KeyPage { examined: table.own.len(), ..page }
     }
 
     fn recount(&self, buckets: &BucketSet) -> u64 {

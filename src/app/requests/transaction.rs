@@ -321,6 +321,7 @@ impl Transaction for StoreTransaction<'_> {
                 }
             }
         }
+        page.keys.sort_by_cached_key(|key| Cursor::of(KeyHash::of(key)));
         page
     }
 

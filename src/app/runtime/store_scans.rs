@@ -9,9 +9,6 @@ use std::sync::Arc;
 use crate::domain::{BucketSet, Cursor, Key, KeyPage, Timestamp};
 use crate::ports::Store;
 
-/// How many small parts of the keys a page of a listing looks at. The store decides how small they are.
-const LISTED_PARTS: usize = 256;
-
 /// Where scans of all keys run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum StoreScans {
@@ -52,7 +49,7 @@ impl StoreScans {
         }
     }
 
-    /// Some live keys with this prefix, at most about `limit`. Looks at a sixteenth of the keys, or fewer. Cancel safe.
+    /// A page of live keys with this prefix: see [`KeyPage::fill`]. Cancel safe.
     pub(crate) async fn list(
         self,
         store: &Arc<dyn Store>,
@@ -77,14 +74,7 @@ pub(crate) fn list(
     prefix: &[u8],
     (limit, now): (usize, Timestamp),
 ) -> KeyPage {
-    let mut all = KeyPage { keys: Vec::new(), next: Some(from) };
-    for _ in 0..LISTED_PARTS {
-        let Some(next) = all.next.filter(|_| all.keys.len() < limit) else { break };
-        let page = store.list(next, prefix, limit - all.keys.len(), now);
-        all.keys.extend(page.keys);
-        all.next = page.next;
-    }
-    all
+    KeyPage::fill(from, limit, |from, limit| store.list(from, prefix, limit, now))
 }
 
 #[cfg(test)]

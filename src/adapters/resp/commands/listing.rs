@@ -1,13 +1,11 @@
 //! Commands that go through all keys: `KEYS`, `SCAN`, `FLUSHDB` and others.
 
-use std::time::{Duration, Instant};
-
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use crate::adapters::resp::protocol::glob;
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::Cursor;
+use crate::domain::{Cursor, KeyPage};
 use crate::ports::Listing;
 
 use super::context::{Context, Done, is, positive};
@@ -16,9 +14,6 @@ use super::strings::type_name;
 
 /// How many keys are listed at a time when all are wanted.
 const PAGE: usize = 10_000;
-
-/// A page of `SCAN` ends after this time, even if it has fewer keys than asked.
-const SCAN_TIME: Duration = Duration::from_millis(1);
 
 /// All keys of the present database with this prefix, page by page, until `visit` has enough.
 fn visit_keys(c: &mut Context<'_>, prefix: &[u8], mut visit: impl FnMut(&[u8]) -> bool) {
@@ -156,26 +151,21 @@ pub(crate) fn scan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let db = c.db;
     let prefix = options.pattern.map(glob::prefix).unwrap_or_default();
     let prefix = [&databases::prefix(db), prefix].concat();
-    let mut from = options.cursor.to_string().parse::<Cursor>().ok();
-    let (mut found, mut listed, begun) = (Vec::new(), 0, Instant::now());
-    // Most nodes look at few keys in a page, so small databases are returned at once.
-    while let Some(next) = from.filter(|_| listed < options.count && begun.elapsed() < SCAN_TIME) {
-        let listing = Listing { prefix: prefix.clone(), from: next, limit: options.count - listed };
-        let page = c.data.list(&listing);
-        from = page.next;
-        listed += page.keys.len();
-        for key in page.keys {
-            let name = databases::name(db, &key).filter(|name| options.matches(name));
-            let has_type = |wanted: &String| type_name(c.data.key_type(&key)) == wanted;
-            if let Some(name) = name
+    let list = |from, limit| {
+        let mut page = c.data.list(&Listing { prefix: prefix.clone(), from, limit });
+        page.keys.retain(|key| {
+            let has_type = |wanted: &String| type_name(c.data.key_type(key)) == wanted;
+            databases::name(db, key).is_some_and(|name| options.matches(name))
                 && options.key_type.as_ref().is_none_or(has_type)
-            {
-                found.push(name.to_vec());
-            }
-        }
-    }
+        });
+        page
+    };
+    let from = options.cursor.to_string().parse::<Cursor>();
+    let page = from.map(|from| KeyPage::fill(from, options.count, list)).unwrap_or_default();
+    let names = page.keys.iter().filter_map(|key| databases::name(db, key));
+    let found: Vec<_> = names.map(<[u8]>::to_vec).collect();
     c.reply.array(2);
-    c.reply.bulk(from.map_or("0".to_owned(), |next| next.to_string()));
+    c.reply.bulk(page.next.map_or("0".to_owned(), |next| next.to_string()));
     c.reply.strings(&found);
     Ok(())
 }
