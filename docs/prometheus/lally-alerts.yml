@@ -49,10 +49,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} misses the quorum of more than 1% of the requests"
+      # A batch or a count takes longer the more keys it has, so these two are left out.
       - alert: LallySlow
         expr: |
           histogram_quantile(0.99,
-            sum by (instance, call, le) (rate(lally_request_duration_seconds_bucket[5m]))) > 0.25
+            sum by (instance, call, le) (rate(lally_request_duration_seconds_bucket{call!~"batch|count"}[5m]))) > 0.25
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -10,6 +10,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::node::{Node, Setup};
+use super::redis::{REDIS, address};
+use super::redis_client::{Redis, Reply};
 use super::ring::{self, wait_equal, wait_joined};
 use super::wait::{PATIENCE, eventually, is};
 use crate::results;
@@ -18,6 +20,117 @@ fn page(node: &Node, body: &Value) -> (Vec<String>, Value) {
     let mut page = node.client().call("POST", "/keys", body).succeeded().json();
     let keys = page["keys"].as_array().unwrap().iter();
     (keys.map(|key| key.as_str().unwrap().to_owned()).collect(), page["next"].take())
+}
+
+/// The cursor that `SCAN 0` returns with these options, and the number of keys.
+fn scan(redis: &mut Redis, options: &str) -> (String, usize) {
+    let reply = redis.call(format!("SCAN 0 {options}").trim());
+    let Reply::List(parts) = &reply else { panic!("{reply:?}") };
+    let [Reply::Text(cursor), Reply::List(keys)] = &parts[..] else { panic!("{reply:?}") };
+    (cursor.clone(), keys.len())
+}
+
+/// Writes the keys `PREFIX0`, `PREFIX1` and so on.
+fn fill(redis: &mut Redis, prefix: &str, count: usize) {
+    for numbers in (0..count).collect::<Vec<_>>().chunks(5_000) {
+        let pairs: Vec<_> = numbers.iter().map(|number| format!("{prefix}{number} v")).collect();
+        assert_eq!(redis.call(&format!("MSET {}", pairs.join(" "))), Reply::text("OK"));
+    }
+}
+
+#[test]
+fn a_small_database_is_listed_in_one_page_without_a_cursor() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let mut redis = Redis::connect(address(&node));
+    assert_eq!(page(&node, &json!({})), (Vec::new(), Value::Null));
+    fill(&mut redis, "rare:", 3);
+    for others in [0, 2_000] {
+        fill(&mut redis, "other:", others);
+        // With a limit of 3, the page is exactly complete.
+        for limit in [3, 1_000] {
+            let (keys, next) = page(&node, &json!({ "prefix": "rare:", "limit": limit }));
+            assert_eq!((keys.len(), next), (3, Value::Null));
+            for pattern in ["rare:*", "*are*"] {
+                let options = format!("MATCH {pattern} COUNT {limit}");
+                assert_eq!(scan(&mut redis, &options), ("0".into(), 3), "{options}");
+            }
+        }
+        assert_eq!(scan(&mut redis, "COUNT 5000"), ("0".into(), 3 + others));
+    }
+    redis.call("RPUSH list a");
+    assert_eq!(scan(&mut redis, "TYPE list"), ("0".into(), 1));
+    let (cursor, found) = scan(&mut redis, "MATCH *7");
+    assert_eq!((cursor == "0", found), (false, 10));
+    redis.call("SELECT 1");
+    fill(&mut redis, "k", 2);
+    assert_eq!(scan(&mut redis, ""), ("0".into(), 2));
+}
+
+#[test]
+fn a_page_of_a_large_database_ends_when_its_budget_of_work_is_used_up() {
+    let node = Setup::new().args(REDIS).args(["--request-timeout", "10s"]).start_ready();
+    let mut redis = Redis::connect(address(&node));
+    fill(&mut redis, "k", 60_000);
+    let (keys, cursor) = page(&node, &json!({ "prefix": "none" }));
+    assert!(keys.is_empty() && cursor.is_string(), "{cursor}");
+    assert_eq!(page(&node, &json!({ "prefix": "none", "cursor": cursor })).1, Value::Null);
+    // The budget does not depend on time or on the protocol.
+    assert_eq!(json!(scan(&mut redis, "MATCH none*").0), cursor);
+    let (cursor, found) = scan(&mut redis, "MATCH *none");
+    assert_eq!((cursor == "0", found), (false, 0));
+}
+
+/// The series of `lally_requests_total` that have counted something.
+fn counted(node: &Node) -> Vec<String> {
+    let metrics = node.client().ask("GET", "/metrics").body;
+    let is_counted =
+        |line: &&str| line.starts_with("lally_requests_total") && !line.ends_with(" 0");
+    metrics.lines().filter(is_counted).map(str::to_owned).collect()
+}
+
+#[test]
+fn commands_that_succeed_on_every_type_of_data_count_as_successes_only() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let mut redis = Redis::connect(address(&node));
+    for command in ["SET empty ", "INCR n", "HSET map f v", "SADD set a", "ZADD sorted 1.5 a"] {
+        redis.call(command);
+    }
+    redis.call("RPUSH list b c");
+    redis.call("LPUSH list a");
+    let addr = node.http().to_string();
+    let lally = |command: &str| {
+        let done = node.setup().run_command(command.split(' ').chain(["--addr", &addr]));
+        assert_eq!(done.code, Some(0), "{command}: {done:?}");
+        done.stdout
+    };
+    fs::write(node.setup().dir().join("all.jsonl"), lally("export")).unwrap();
+    for command in ["import all.jsonl", "keys", "count", "copies list", "status", "get empty"] {
+        lally(command);
+    }
+    assert_eq!(redis.call("BLPOP none 0.01"), Reply::Nothing);
+    let lease = json!({ "add": { "key": "n", "value": "v", "if_absent": true } });
+    let answer = node.client().call("POST", "/batch", &json!({ "operations": [lease] })).json();
+    assert_eq!(answer["results"][0]["code"], "condition_failed");
+    let counted = counted(&node);
+    assert!(counted.iter().all(|line| line.contains(r#"status="success""#)), "{counted:#?}");
+    assert_eq!(lally("members list"), "a\nb\nc\n");
+    assert_eq!(lally("members sorted"), "a\t1.5\n");
+}
+
+#[test]
+fn a_batch_counts_as_partial_if_it_misses_a_quorum_and_as_an_error_if_memory_is_full() {
+    let node = Setup::new().args(["--max-memory", "1MiB"]).start_ready();
+    let add = |key: &str| json!({ "add": { "key": key, "value": "v".repeat(600_000) } });
+    for (operations, label) in [
+        (json!([{ "get": { "key": "a", "quorum": 2 } }]), r#"status="partial""#),
+        (json!([add("a")]), r#"status="success""#),
+        (json!([add("b")]), r#"code="memory_full""#),
+    ] {
+        node.client().call("POST", "/batch", &json!({ "operations": operations }));
+        let counted = counted(&node);
+        let is_it = |line: &String| line.contains("batch") && line.contains(label);
+        assert!(counted.iter().any(|line| is_it(line) && line.ends_with(" 1")), "{counted:#?}");
+    }
 }
 
 #[test]

@@ -18,8 +18,9 @@ use crate::adapters::http::json::many_fields::{parse_batch, parse_count, parse_l
 use crate::adapters::http::json::member_fields::parse_members;
 use crate::adapters::http::json::render;
 use crate::adapters::http::json::render::{ResponseBody, WorstStatus};
+use crate::adapters::http::json::status::status;
 use crate::domain::{Cursor, Key, Role};
-use crate::ports::{Listing, Verdict};
+use crate::ports::Listing;
 
 use super::http_api::{HttpApi, outcome};
 
@@ -61,16 +62,33 @@ pub(crate) async fn batch(
         let Ok(Ok(turn)) = timeout(TURN_TIMEOUT, turn).await else {
             return Err(ApiError::new(Code::Overloaded, "there are too many batches"));
         };
-        let (status, body) = carry_out(&http_api, requests).await;
-        let outcome =
-            if status == WorstStatus::Success { Outcome::Success } else { Outcome::Partial };
-        Ok((outcome, render::batch(status, &body, turn)))
+        let (outcomes, bodies) = carry_out(&http_api, requests).await;
+        Ok((batch_outcome(&outcomes), render::batch(worst_status(&outcomes), &bodies, turn)))
     };
     http_api.answer(ClientCall::Batch, work).await
 }
 
+/// How a batch counts in the metrics. A refusal counts only if the node is the cause, as with `memory_full`. Others,
+/// such as `wrong_type` or `condition_failed`, are results that clients expect. `lally export` gets one for each map.
+fn batch_outcome(outcomes: &[Outcome]) -> Outcome {
+    let is_failure =
+        |outcome: &&Outcome| outcome.code().is_some_and(|code| status(code).is_server_error());
+    let partial = || outcomes.iter().find(|outcome| **outcome == Outcome::Partial);
+    outcomes.iter().find(is_failure).or_else(partial).copied().unwrap_or(Outcome::Success)
+}
+
+/// The `status` in the response to a batch.
+fn worst_status(outcomes: &[Outcome]) -> WorstStatus {
+    let statuses = outcomes.iter().map(|outcome| match outcome {
+        Outcome::Success => WorstStatus::Success,
+        Outcome::Partial => WorstStatus::Partial,
+        Outcome::Refused(_) => WorstStatus::Error,
+    });
+    statuses.max().unwrap_or(WorstStatus::Success)
+}
+
 /// Carries out the operations. Those on one key and its members follow each other.
-async fn carry_out(http_api: &HttpApi, requests: Vec<DataRequest>) -> (WorstStatus, Vec<Vec<u8>>) {
+async fn carry_out(http_api: &HttpApi, requests: Vec<DataRequest>) -> (Vec<Outcome>, Vec<Vec<u8>>) {
     let mut by_key: BTreeMap<Key, Vec<(usize, DataRequest)>> = BTreeMap::new();
     for (place, request) in requests.into_iter().enumerate() {
         by_key.entry(request.key().whole()).or_default().push((place, request));
@@ -80,25 +98,23 @@ async fn carry_out(http_api: &HttpApi, requests: Vec<DataRequest>) -> (WorstStat
     let of_one_key = |requests: Vec<(usize, DataRequest)>| async move {
         let mut results = Vec::with_capacity(requests.len());
         for (place, request) in requests {
-            let (status, body) = carry_out_one(http_api, request, sent).await;
+            let (outcome, body) = carry_out_one(http_api, request, sent).await;
             sent.fetch_add(body.len(), Ordering::Relaxed);
-            results.push((place, status, body));
+            results.push((place, outcome, body));
         }
         results
     };
     let running = stream::iter(by_key.into_values().map(of_one_key));
     let mut results = running.buffer_unordered(KEYS_AT_A_TIME).concat().await;
     results.sort_unstable_by_key(|(place, ..)| *place);
-    let worst = results.iter().map(|(_, status, _)| *status).max();
-    let bodies = results.into_iter().map(|(.., body)| body).collect();
-    (worst.unwrap_or(WorstStatus::Success), bodies)
+    results.into_iter().map(|(_, outcome, body)| (outcome, body)).unzip()
 }
 
 async fn carry_out_one(
     http_api: &HttpApi,
     request: DataRequest,
     sent: &AtomicUsize,
-) -> (WorstStatus, Vec<u8>) {
+) -> (Outcome, Vec<u8>) {
     let is_full = || sent.load(Ordering::Relaxed) >= MAX_RESPONSE_BYTES;
     let is_read = matches!(request, DataRequest::Get(..));
     let returns_value = is_read || matches!(request, DataRequest::Remove(..));
@@ -115,14 +131,10 @@ async fn carry_out_one(
         if is_read && is_full() { refused() } else { result }
     };
     match result {
-        Ok((answer, response)) => {
-            let status = match answer.verdict {
-                Verdict::Success => WorstStatus::Success,
-                Verdict::Partial => WorstStatus::Partial,
-            };
-            (status, response.into_body().into_bytes())
+        Ok((answer, response)) => (outcome(answer.verdict), response.into_body().into_bytes()),
+        Err(error) => {
+            (Outcome::Refused(error.code), render::refusal(&error).into_body().into_bytes())
         }
-        Err(error) => (WorstStatus::Error, render::refusal(&error).into_body().into_bytes()),
     }
 }
 
