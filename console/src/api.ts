@@ -3,6 +3,9 @@
 /** Text, or the base64 encoding of any other bytes. */
 export type Bytes = string | { base64: string };
 
+/** A value as the node returns it. Redis clients also write scores of sorted sets, and elements of lists. */
+export type Stored = Bytes | { score: string } | { element: Bytes };
+
 export interface Member {
   id: string;
   grpc_addr: string;
@@ -35,7 +38,7 @@ export interface Cluster {
 export interface Cell {
   key: Bytes;
   member?: Bytes;
-  value: Bytes | null;
+  value: Stored | null;
   timestamp: string | null;
   expires?: string;
 }
@@ -49,7 +52,7 @@ export interface Answer extends Cell {
 export interface MemberPage {
   status: "success" | "partial";
   key: Bytes;
-  members: { member: Bytes; value: Bytes | null; timestamp: string | null }[];
+  members: { member: Bytes; value: Stored | null; timestamp: string | null }[];
   next: Bytes | null;
   expires?: string;
   message: string;
@@ -59,7 +62,7 @@ export interface Copy {
   member: string;
   http_addr: string;
   state: "newest" | "behind" | "unknown";
-  value: Bytes | null;
+  value: Stored | null;
   timestamp: string | null;
   removed: boolean;
   expires: string | null;
@@ -181,7 +184,7 @@ export interface ChangeEvent {
   kind: string;
   key?: Bytes;
   member?: Bytes;
-  value?: Bytes;
+  value?: Stored;
   expires?: string;
 }
 

@@ -1,7 +1,20 @@
 // Keys and values: text, or any other bytes in base64.
-import type { Bytes } from "./api";
+import type { Bytes, Stored } from "./api";
 
 export const isText = (bytes: Bytes): bytes is string => typeof bytes === "string";
+
+export const isScore = (value?: Stored | null): value is { score: string } => !!value && typeof value === "object" && "score" in value;
+
+export const isElement = (value?: Stored | null): value is { element: Bytes } => !!value && typeof value === "object" && "element" in value;
+
+/** A score as a number. The node writes the infinite ones as `inf` and `-inf`. */
+export const scoreOf = ({ score }: { score: string }) => Number(score.replace("inf", "Infinity"));
+
+/** The bytes of a value or of an element of a list. A score is text, as Redis clients write it. */
+export function bytesOf(value: Stored): Bytes {
+  if (isScore(value)) return String(scoreOf(value)).replace("Infinity", "inf");
+  return isElement(value) ? value.element : value;
+}
 
 export const isSame = (one: Bytes | null, other: Bytes | null) => JSON.stringify(one) === JSON.stringify(other);
 
@@ -24,7 +37,8 @@ export function fromArray(array: Uint8Array): Bytes {
 }
 
 /** One line of text for a key or a short value. Bytes that are not text are shown as hexadecimal numbers. */
-export function shown(bytes: Bytes, limit = 200): string {
+export function shown(value: Stored, limit = 200): string {
+  const bytes = bytesOf(value);
   if (!isText(bytes)) {
     const length = byteLength(bytes);
     const start = hex(toArray({ base64: bytes.base64.slice(0, 24) }).subarray(0, 16));
@@ -32,13 +46,26 @@ export function shown(bytes: Bytes, limit = 200): string {
   }
   // Nobody would see spaces.
   if (bytes.trim() === "") return JSON.stringify(bytes.slice(0, limit));
-  return bytes.length > limit ? `${bytes.slice(0, limit)}…` : bytes;
+  return escaped(bytes.length > limit ? `${bytes.slice(0, limit)}…` : bytes);
 }
+
+/** Makes control characters visible, except tabs and line breaks. */
+const escaped = (text: string) => text.replace(/[\0-\x08\v\f\x0e-\x1f\x7f]/g, (char) => `\\x${hex(Uint8Array.of(char.charCodeAt(0)))}`);
 
 const hex = (array: Uint8Array) => [...array].map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
 
 /** All of a key, where it must not be mistaken for another one. */
-export const wholeKey = (key: Bytes) => (isText(key) ? key : `hex ${hex(toArray(key))}`);
+export const wholeKey = (key: Bytes) => (isText(key) ? shown(key, Infinity) : `hex ${hex(toArray(key))}`);
+
+/** What the keys of a Redis database begin with. Database 0 has no prefix. */
+export const databasePrefix = (database: number) => (database === 0 ? "" : `\0db${database}\0`);
+
+/** A key as Redis clients know it: its name, and its database if that is not 0. */
+export function shownKey(key: Bytes, show: (name: Bytes) => string = shown): string {
+  const array = toArray(key);
+  const found = /^\0db([1-9]|1[0-5])\0/.exec(String.fromCharCode(...array.subarray(0, 6)));
+  return found ? `${show(fromArray(array.subarray(found[0].length)))} (database ${found[1]})` : show(key);
+}
 
 export function byteLength(bytes: Bytes): number {
   if (isText(bytes)) return new TextEncoder().encode(bytes).length;

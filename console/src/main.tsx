@@ -9,6 +9,7 @@ import { Live } from "./pages/live";
 import { Nodes } from "./pages/nodes";
 import { Overview } from "./pages/overview";
 import { Requests } from "./pages/requests";
+import { Boundary } from "./parts";
 import { follow, pause, signedIn, signedOut, useStatus } from "./status";
 
 const PAGES = [
@@ -77,7 +78,9 @@ function App() {
       </header>
       {problem && <p class="problem" role="alert">{problem} Trying again …</p>}
       <main id="main" tabIndex={-1}>
-        {!access ? <p>{problem ?? "Asking the node …"}</p> : page === "data" ? <Data /> : page === "live" ? <Live /> : page === "nodes" ? <Nodes id={id} /> : page === "requests" ? <Requests /> : <Overview />}
+        <Boundary key={`${page}/${id}`}>
+          {!access ? <p>{problem ?? "Asking the node …"}</p> : page === "data" ? <Data /> : page === "live" ? <Live /> : page === "nodes" ? <Nodes id={id} /> : page === "requests" ? <Requests /> : <Overview />}
+        </Boundary>
       </main>
       {needsToken && <Modal>{signIn}</Modal>}
     </>
@@ -105,4 +108,4 @@ function SignIn({ wasRefused, onToken }: { wasRefused: boolean; onToken: (token:
   );
 }
 
-render(<App />, document.getElementById("app")!);
+render(<Boundary><App /></Boundary>, document.getElementById("app")!);

@@ -1,6 +1,6 @@
 // Small parts that the pages share.
 import type { ComponentChildren } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useErrorBoundary, useRef, useState } from "preact/hooks";
 import { type Member, nodeTime } from "./api";
 import { duration } from "./bytes";
 import type { Health } from "./health";
@@ -47,6 +47,32 @@ export function Failure({ message }: { message: string | null }) {
       {message}
     </p>
   ) : null;
+}
+
+/**
+ * Keeps an error in a part of the page from breaking the rest. Without this, Preact stops drawing anything after an error.
+ * Give it a `key` that names its content, so that other content starts without the error.
+ */
+export function Boundary({ children }: { children: ComponentChildren }) {
+  const [error, reset] = useErrorBoundary((error) => console.error(error));
+  if (!error) return <>{children}</>;
+  return (
+    <p class="failure" role="alert">
+      This part cannot be shown: {error instanceof Error ? error.message : String(error)} <button onClick={reset}>Try again</button>
+    </p>
+  );
+}
+
+/** Chooses a database of Redis clients. A search in database 0 without a prefix finds the keys of all. */
+export function DatabaseChoice({ database, onChange }: { database: number; onChange: (database: number) => void }) {
+  return (
+    <label class="database">
+      Redis database
+      <select value={database} onChange={(event) => onChange(Number(event.currentTarget.value))}>
+        {Array.from({ length: 16 }, (_, at) => <option key={at} value={at}>{at}</option>)}
+      </select>
+    </label>
+  );
 }
 
 /** Whether something that the reader asked for is running, and why it failed. */

@@ -46,7 +46,7 @@ export class Node {
   }
 
   async start() {
-    const args = ["--http-port", this.ports.http, "--grpc-port", this.ports.grpc, "--data-dir", this.dir, "--log-level", "warn"];
+    const args = ["--http-port", this.ports.http, "--grpc-port", this.ports.grpc, "--redis-port", this.ports.redis, "--data-dir", this.dir, "--log-level", "warn"];
     this.process = spawn(BINARY, [...args, ...this.args].map(String), { stdio: "ignore" });
     await eventually(`${this.url} is ready`, async () => (await fetch(`${this.url}/readyz`)).ok);
   }
@@ -56,6 +56,18 @@ export class Node {
     const ended = new Promise((resolve) => this.process.once("exit", resolve));
     this.process.kill("SIGKILL");
     await ended;
+  }
+
+  /** Sends Redis commands over one connection. Each is a list of arguments, which are text or buffers. */
+  async redis(...commands) {
+    const socket = connect(this.ports.redis, "127.0.0.1");
+    for (const command of [...commands, ["QUIT"]]) {
+      const parts = command.map((part) => Buffer.from(part)).flatMap((part) => [`$${part.length}\r\n`, part, "\r\n"]);
+      socket.write(Buffer.concat([`*${command.length}\r\n`, ...parts].map((part) => Buffer.from(part))));
+    }
+    const replies = Buffer.concat(await socket.toArray()).toString();
+    if (/^-[A-Z]/m.test(replies)) throw new Error(replies);
+    return replies;
   }
 
   async call(method, path, body) {
@@ -70,7 +82,7 @@ export async function cluster(size, args = []) {
   const root = await mkdtemp(join(tmpdir(), "lally-console-"));
   const nodes = [];
   for (let number = 0; number < size; number++) {
-    const ports = { http: await freePort(), grpc: await freePort() };
+    const ports = { http: await freePort(), grpc: await freePort(), redis: await freePort() };
     const seeds = nodes.length > 0 ? ["--seed-node", `127.0.0.1:${nodes[0].ports.grpc}`] : [];
     const node = new Node(join(root, String(number)), ports, [...seeds, ...args]);
     await node.start();

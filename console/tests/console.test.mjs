@@ -51,6 +51,14 @@ async function find(page, key) {
   await page.getByRole("region", { name: "Keys", exact: true }).getByRole("button", { name: key, exact: true }).click();
 }
 
+/** Waits until the table in this region has these rows, or begins with them. */
+async function hasRows(page, region, expected, from = 0) {
+  const rows = page.getByRole("region", { name: region, exact: true }).locator("tbody tr");
+  await rows.nth(from + expected.length - 1).waitFor();
+  const texts = await rows.evaluateAll((all) => all.map((row) => [...row.cells].map((cell) => cell.textContent).join("|")));
+  assert.deepEqual(texts.slice(from, from + expected.length), expected);
+}
+
 test("a browser that opens the node sees the health of its cluster", async () => {
   const { page, done } = await open(three.nodes[0].url);
   await page.getByText("All 3 members are up and hold the same data.").waitFor();
@@ -219,6 +227,114 @@ test("a large map is shown page by page", async () => {
   await page.getByText("250 fields").waitFor();
   await page.getByRole("button", { name: "field 249" }).waitFor();
   assert.equal(await page.getByRole("button", { name: "More fields" }).count(), 0);
+  await done();
+});
+
+test("a list is shown in order, and an element is removed", async () => {
+  const [node] = three.nodes;
+  const failures = async () => /code="wrong_type".*/.exec(await (await fetch(`${node.url}/metrics`)).text())?.[0];
+  const failuresBefore = await failures();
+  await node.redis(["RPUSH", "queue", "b", "7", "", Buffer.of(0xff, 0)], ["LPUSH", "queue", "a"], ["LINSERT", "queue", "AFTER", "a", "b"]);
+  const { page, done } = await open(`${node.url}/console`);
+  await find(page, "queue");
+  await hasRows(page, "Elements", ["0|a", "1|b", "2|b", "3|7", '4|""', "5|ff 00 (2 B binary)"]);
+  await page.getByText("6 elements").waitFor();
+  assert.equal(await failures(), failuresBefore, "looking at a list is not an error");
+  await page.getByRole("button", { name: "7", exact: true }).click();
+  assert.equal(await page.locator("pre.value").textContent(), "7");
+  assert.equal(await page.getByRole("button", { name: /Add 1|Edit|New element/ }).count(), 0);
+  await page.getByRole("button", { name: "Remove element" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Remove" }).click();
+  await page.getByText("5 elements").waitFor();
+  assert.match(await node.redis(["LPOS", "queue", "7"]), /^\$-1/);
+  await done();
+});
+
+test("a sorted set is shown in the order of its scores, also beyond a page of the API", async () => {
+  const many = Array.from({ length: 250 }, (_, at) => [String(1_000 - at), `m${at}`]).flat();
+  const few = ["inf", "top", "2", "b", "2", "a", "-inf", "z", "1e300", "large", "-1.5", Buffer.of(0xff), "10", ""];
+  await three.nodes[0].redis(["ZADD", "scores", ...many, ...few]);
+  const { page, done } = await open(`${three.nodes[0].url}/console`);
+  await find(page, "scores");
+  await hasRows(page, "Members by score", ["0|z|-inf", "1|ff (1 B binary)|-1.5", "2|a|2", "3|b|2", '4|""|10', "5|m249|751"]);
+  await page.getByText("257 members").waitFor();
+  for (let click = 0; click < 2; click++) await page.getByRole("button", { name: "More members" }).click();
+  await hasRows(page, "Members by score", ["254|m0|1000", "255|large|1e+300", "256|top|inf"], 254);
+  await page.getByRole("button", { name: "z", exact: true }).click();
+  await page.getByRole("button", { name: "Remove member" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Remove" }).click();
+  await page.getByText("256 members").waitFor();
+  await done();
+});
+
+test("keys of other databases, binary keys, counters and empty strings are shown", async () => {
+  await three.nodes[0].redis(
+    ["SELECT", "12"], ["SET", "empty", ""], ["INCRBY", "counter", "5"], ["SET", Buffer.of(0xff, 1), "binary key"],
+    ["SET", "a\0b", "control"], ["HSET", "hash", "", ""], ["HINCRBY", "hash", "n", "2"],
+  );
+  const { page, done } = await open(`${three.nodes[0].url}/console#/data`);
+  await page.getByLabel("Redis database").selectOption("12");
+  await page.getByRole("button", { name: "Search" }).click();
+  await page.getByText("5 keys shown").waitFor();
+  const choose = (name) => page.getByRole("button", { name: `${name} (database 12)`, exact: true }).click();
+  for (const [name, value] of [["counter", /^5$/], ["ff 01 (2 B binary)", /^binary key$/], ["a\\x00b", /^control$/], ["empty", /^$/]]) {
+    await choose(name);
+    await page.locator("pre.value").filter({ hasText: value }).waitFor();
+  }
+  await page.getByText("0 B, empty").waitFor();
+  await choose("hash");
+  await hasRows(page, "Fields", ['""|""', "n|2"]);
+  await page.getByRole("button", { name: "New key" }).click();
+  await inDialog(page, "Key").fill("new");
+  await page.getByRole("button", { name: "Save" }).click();
+  await page.getByRole("heading", { name: "new (database 12)" }).waitFor();
+  await done();
+});
+
+test("changes of lists, sorted sets and other databases are shown as they happen", async () => {
+  const { page, done } = await open(`${three.nodes[0].url}/console#/live`);
+  await page.getByText("Watching.").waitFor();
+  const rows = page.getByRole("region", { name: "Changes" }).locator("tbody tr");
+  for (const [commands, expected] of [
+    [[["LPUSH", "jobs", "first", "second"]], "written|jobs|element of a list|first"],
+    [[["RPOP", "jobs"]], "removed|jobs|element of a list|"],
+    [[["ZINCRBY", "ranks", "2.5", "ada"]], "written|ranks|ada|score 2.5"],
+    [[["SADD", "tags", Buffer.of(0xff)]], "written|tags|ff (1 B binary)|"],
+    [[["SELECT", "3"], ["SET", "note", ""]], 'written|note (database 3)||""'],
+    [[["INCR", "hits"]], "written|hits||1"],
+  ]) {
+    await three.nodes[1].redis(...commands);
+    const texts = () => rows.evaluateAll((all) => all.map((row) => [...row.cells].slice(1).map((cell) => cell.textContent).join("|")));
+    await eventually(expected, async () => (await texts()).includes(expected));
+  }
+  await done();
+});
+
+test("an error in one view breaks no other", async () => {
+  await three.nodes[0].redis(["MSET", "broken:1", "one", "broken:2", "two"]);
+  const { page, done } = await open(`${three.nodes[0].url}/console`);
+  const failure = page.getByText("This part cannot be shown");
+  const answer = (path, json) => page.route(`**${path}`, (route) => route.fulfill({ json }));
+  // One key.
+  await answer("/batch", { results: [{ status: "success", key: "broken:1", value: { unknown: 1 }, timestamp: null }] });
+  await find(page, "broken:1");
+  await failure.waitFor();
+  await page.unrouteAll();
+  await find(page, "broken:2");
+  await page.locator("pre.value").filter({ hasText: "two" }).waitFor();
+  // One part of a page.
+  await answer("/slow-requests", { requests: [null] });
+  await visit(page, "Overview");
+  await failure.waitFor();
+  await page.getByRole("region", { name: "Members" }).waitFor();
+  await page.unrouteAll();
+  await page.getByRole("button", { name: "Try again" }).click();
+  await page.getByRole("heading", { name: "Slow requests" }).waitFor();
+  // A whole page.
+  await answer("/cluster", { ...(await three.nodes[0].call("GET", "/cluster")), members: [null] });
+  await failure.waitFor();
+  await find(page, "broken:1");
+  await page.locator("pre.value").filter({ hasText: "one" }).waitFor();
   await done();
 });
 
@@ -454,6 +570,13 @@ for (const colorScheme of ["light", "dark"]) {
       await page.getByRole("button", { name: /New (field|element)/ }).click();
       await check(`the editor of a ${key}`);
       await page.getByRole("button", { name: "Cancel" }).click();
+    }
+    await three.nodes[0].redis(["DEL", "list"], ["RPUSH", "list", HOSTILE, ""], ["ZADD", "sorted", "1", HOSTILE, "2", ""]);
+    for (const key of ["list", "sorted"]) {
+      await find(page, key);
+      await page.getByRole("button", { name: HOSTILE }).click();
+      await page.getByText("Show as").waitFor();
+      await check(key);
     }
     await done();
   });

@@ -1,7 +1,7 @@
 import type { ComponentChildren } from "preact";
 import { useRef, useState } from "preact/hooks";
 import { type Answer, type Cell, call } from "../api";
-import { byteLength, isText, size } from "../bytes";
+import { byteLength, bytesOf, isElement, isScore, isText, size } from "../bytes";
 import { Failure, Time, useTask } from "../parts";
 import { Editor } from "./editor";
 import { CopyButton, Value } from "./value";
@@ -15,10 +15,11 @@ interface Props {
   onWritten: (answer: Answer) => void;
 }
 
-/** The value of a key or a field, or the element of a set. */
+/** The value of a key or a field, or an element. Elements of lists and members of sorted sets cannot be edited here. */
 export function Content({ cell, canWrite, facts, buttons, onWritten }: Props) {
   const { key, member, timestamp } = cell;
-  const value = cell.value ?? member!;
+  const value = cell.value === null || isScore(cell.value) ? member! : bytesOf(cell.value);
+  const canEdit = canWrite && cell.value !== null && !isScore(cell.value) && !isElement(cell.value);
   const [isEdited, setIsEdited] = useState(false);
   const { failure, run } = useTask();
   const last = useRef(Promise.resolve());
@@ -32,19 +33,19 @@ export function Content({ cell, canWrite, facts, buttons, onWritten }: Props) {
       }),
     );
   };
-  const isNumber = cell.value !== null && isText(value) && /^-?\d{1,19}$/.test(value);
+  const isNumber = isText(value) && /^-?\d{1,19}$/.test(value);
   return (
     <>
       <dl class="facts">
         {facts}
-        <dt>Size</dt><dd>{size(byteLength(value))}{isText(value) ? "" : ", binary"}</dd>
+        <dt>Size</dt><dd>{size(byteLength(value))}{value === "" ? ", empty" : isText(value) ? "" : ", binary"}</dd>
         <dt>Written</dt><dd>{timestamp && <Time at={timestamp} />}</dd>
       </dl>
       <Value value={value} />
       <p class="buttons">
-        {canWrite && isNumber && <button onClick={() => add(-1)}>Subtract 1</button>}
-        {canWrite && isNumber && <button onClick={() => add(1)}>Add 1</button>}
-        {canWrite && cell.value !== null && <button onClick={() => setIsEdited(true)}>Edit</button>}
+        {canEdit && isNumber && <button onClick={() => add(-1)}>Subtract 1</button>}
+        {canEdit && isNumber && <button onClick={() => add(1)}>Add 1</button>}
+        {canEdit && <button onClick={() => setIsEdited(true)}>Edit</button>}
         <CopyButton value={value} />
         {buttons}
       </p>

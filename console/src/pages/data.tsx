@@ -1,15 +1,15 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Answer, type Bytes, call } from "../api";
-import { counted, isSame, number, shown } from "../bytes";
-import { Failure, useTask } from "../parts";
+import { counted, databasePrefix, isSame, number, shownKey } from "../bytes";
+import { Boundary, DatabaseChoice, Failure, useTask } from "../parts";
 import { useStatus } from "../status";
 import { Editor } from "./editor";
 import { Entry } from "./entry";
 
 const PAGE = 100;
 
-/** How long to go on until a page is full. */
-const FILL_MS = 1_000;
+/** How many requests may fill a page that has some keys. In each, the node examines about 50,000 entries. */
+const FILL_REQUESTS = 20;
 
 interface Found {
   prefix: string;
@@ -23,6 +23,7 @@ export function Data() {
   const { access } = useStatus();
   const canWrite = access !== null && access.role !== "read";
   const [prefix, setPrefix] = useState(access?.prefixes?.[0] ?? "");
+  const [database, setDatabase] = useState(0);
   const [found, setFound] = useState<Found | null>(null);
   const [open, setOpen] = useState<Bytes | null>(null);
   const [opened, setOpened] = useState(0);
@@ -36,7 +37,7 @@ export function Data() {
       let next = before.next;
       let listed = 0;
       let isFirst = next === null;
-      const began = performance.now();
+      let requests = 0;
       do {
         const cursor = next === null ? {} : { cursor: next };
         const page = await call<{ keys: Bytes[]; next: string | null }>("POST", "/keys", {
@@ -52,11 +53,11 @@ export function Data() {
           const known = new Set(old.keys.map((key) => JSON.stringify(key)));
           return { ...old, next: page.next, keys: [...old.keys, ...page.keys.filter((key) => !known.has(JSON.stringify(key)))] };
         });
-      } while (next !== null && listed < PAGE && (listed === 0 || performance.now() - began < FILL_MS));
+      } while (next !== null && listed < PAGE && (listed === 0 || ++requests < FILL_REQUESTS));
     });
   const search = () => {
     setOpen(null);
-    return load({ prefix, keys: [], next: null, count: null });
+    return load({ prefix: databasePrefix(database) + prefix, keys: [], next: null, count: null });
   };
   const first = useRef(true);
   useEffect(() => {
@@ -105,6 +106,7 @@ export function Data() {
           Keys that begin with
           <input value={prefix} onInput={(event) => setPrefix(event.currentTarget.value)} placeholder="user:" spellcheck={false} />
         </label>
+        <DatabaseChoice database={database} onChange={setDatabase} />
         <button class="primary" disabled={busy}>Search</button>
         {canWrite && <button type="button" onClick={() => setIsNew(true)}>New key</button>}
       </form>
@@ -121,7 +123,7 @@ export function Data() {
             {found?.keys.map((key) => (
               <li key={JSON.stringify(key)}>
                 <button aria-current={isSame(key, open)} onClick={() => choose(key)}>
-                  {shown(key)}
+                  {shownKey(key)}
                 </button>
               </li>
             ))}
@@ -141,17 +143,13 @@ export function Data() {
           {open === null ? (
             <p class="muted">Choose a key to see what it holds. Keys are listed in no particular order.</p>
           ) : (
-            <Entry
-              key={`${opened} ${JSON.stringify(open)}`}
-              name={open}
-              canWrite={canWrite}
-              onSaved={saved}
-              onRemoved={removed}
-            />
+            <Boundary key={`${opened} ${JSON.stringify(open)}`}>
+              <Entry name={open} canWrite={canWrite} onSaved={saved} onRemoved={removed} />
+            </Boundary>
           )}
         </section>
       </div>
-      {isNew && <Editor name={null} before={null} onWritten={written} onClose={() => setIsNew(false)} />}
+      {isNew && <Editor name={null} database={database} before={null} onWritten={written} onClose={() => setIsNew(false)} />}
     </>
   );
 }

@@ -1,6 +1,6 @@
 import { useRef, useState } from "preact/hooks";
 import { type Answer, ApiError, type Bytes, type Cell, call, nodeTime } from "../api";
-import { byteLength, fromArray, isText, shown, size, wholeKey } from "../bytes";
+import { byteLength, bytesOf, databasePrefix, fromArray, isText, shown, shownKey, size, wholeKey } from "../bytes";
 import { Dialog, Time } from "../parts";
 import { ExpiryInput, ttlOf } from "./expiry";
 
@@ -10,6 +10,8 @@ type Type = (typeof TYPES)[number];
 interface Props {
   /** Null for a new key. */
   name: Bytes | null;
+  /** The Redis database of a new key. */
+  database?: number;
   /** What the key holds. The reader chooses it for a new key. */
   type?: "map" | "set";
   /** The value to change. Null for a new key, field or element. */
@@ -25,8 +27,8 @@ const REFUSALS: Record<string, string> = {
 };
 
 /** Writes a value or an element. If somebody else has changed a value meanwhile, shows both before it overwrites anything. */
-export function Editor({ name, type, before, onWritten, onClose }: Props) {
-  const old = before?.value ?? "";
+export function Editor({ name, database = 0, type, before, onWritten, onClose }: Props) {
+  const old = bytesOf(before?.value ?? "");
   const [chosen, setChosen] = useState<Type>(type ?? "value");
   const [key, setKey] = useState("");
   const [field, setField] = useState("");
@@ -39,7 +41,7 @@ export function Editor({ name, type, before, onWritten, onClose }: Props) {
   const hasAcceptedPartial = useRef(false);
   const isSet = chosen === "set";
   const content = file ?? text;
-  const cell = { key: name ?? key, member: before ? before.member : isSet ? content : chosen === "map" ? field : undefined };
+  const cell = { key: name ?? databasePrefix(database) + key, member: before ? before.member : isSet ? content : chosen === "map" ? field : undefined };
   // A text area turns all line ends into \n.
   const isCrlf = isText(old) && /\r\n/.test(old) && !/(^|[^\r])\n/.test(old);
 
@@ -70,11 +72,11 @@ export function Editor({ name, type, before, onWritten, onClose }: Props) {
       throw refusal ? new Error(refusal) : error;
     });
   const what = isSet ? "Element" : "Value";
-  const title = before ? "Edit value" : name === null ? "New key" : isSet ? "New element" : "New field";
+  const title = before ? "Edit value" : name === null ? `New key${database > 0 ? ` in database ${database}` : ""}` : isSet ? "New element" : "New field";
   return (
     <Dialog title={title} action={conflict ? "Overwrite" : "Save"} danger={conflict !== null} onConfirm={save} onClose={onClose}>
       {name !== null ? (
-        <p><code>{wholeKey(before?.member ?? name)}</code></p>
+        <p><code>{before?.member === undefined ? shownKey(name, wholeKey) : wholeKey(before.member)}</code></p>
       ) : (
         <>
           <label>Key<input required value={key} onInput={(event) => setKey(event.currentTarget.value)} spellcheck={false} /></label>

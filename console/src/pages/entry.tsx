@@ -1,7 +1,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Answer, ApiError, type Bytes, call } from "../api";
-import { wholeKey } from "../bytes";
-import { Countdown, Failure, Time, useLoad, useTask } from "../parts";
+import { shownKey, wholeKey } from "../bytes";
+import { Boundary, Countdown, Failure, Time, useLoad, useTask } from "../parts";
 import { Content } from "./content";
 import { Copies } from "./copies";
 import { ExpiryDialog } from "./expiry";
@@ -15,14 +15,14 @@ interface Props {
   onRemoved: () => void;
 }
 
-/** The value of a key, or the first members if it is a map or a set. */
+/** The value of a key, or the first members if it has members. */
 async function read(key: Bytes): Promise<Answer | Members> {
-  try {
-    return await call<Answer>("POST", "/get", { key });
-  } catch (error) {
-    if (error instanceof ApiError && error.code === "wrong_type") return readMembers(key);
-    throw error;
-  }
+  // In a batch, `wrong_type` is a result. Alone, it would count as a failed request in the metrics.
+  type Result = Answer | { status: "error"; code: string; message: string };
+  const result = (await call<{ results: [Result] }>("POST", "/batch", { operations: [{ get: { key } }] })).results[0];
+  if (result.status !== "error") return result;
+  if (result.code === "wrong_type") return readMembers(key);
+  throw new ApiError(result.code, result.message);
 }
 
 /** One key: what it holds, its expiry, and where it is. */
@@ -60,7 +60,7 @@ export function Entry({ name, canWrite, onSaved, onRemoved }: Props) {
   };
   return (
     <article>
-      <h2 class="name" ref={heading}>{wholeKey(name)}</h2>
+      <h2 class="name" ref={heading}>{shownKey(name, wholeKey)}</h2>
       <Failure message={failure} />
       {found.status === "partial" && <p class="failure" role="alert">{found.message}</p>}
       {isMissing && <p>This key does not exist. <button onClick={load}>Look again</button></p>}
@@ -76,7 +76,7 @@ export function Entry({ name, canWrite, onSaved, onRemoved }: Props) {
         />
       )}
       {/* The API compares the copies of values only. */}
-      {answer && <Copies name={name} canWrite={canWrite} timestamp={answer.timestamp} />}
+      {answer && <Boundary><Copies name={name} canWrite={canWrite} timestamp={answer.timestamp} /></Boundary>}
       {asked === "expiry" && (
         <ExpiryDialog
           name={name}

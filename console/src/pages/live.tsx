@@ -1,10 +1,13 @@
 import { useEffect, useRef, useState } from "preact/hooks";
-import { watch } from "../api";
-import { shown } from "../bytes";
-import { Failure, Time } from "../parts";
+import { type ChangeEvent, watch } from "../api";
+import { databasePrefix, isElement, isScore, shown, shownKey } from "../bytes";
+import { DatabaseChoice, Failure, Time } from "../parts";
 import { useStatus } from "../status";
 
 const KEPT = 200;
+
+/** How many keys are remembered as lists. */
+const KEPT_LISTS = 10_000;
 
 interface Row {
   number: number;
@@ -17,10 +20,26 @@ interface Row {
 
 const WORDS: Record<string, string> = { add: "written", remove: "removed", expire: "expired" };
 
+/**
+ * The member and the value of a change, as text. The member of a list is a position, which means nothing to a reader.
+ * A removal does not say that it is from a list, so `lists` has the keys that got elements before.
+ */
+function described({ key, member, value }: ChangeEvent, lists: Set<string>): Pick<Row, "member" | "value"> {
+  const name = JSON.stringify(key);
+  if (lists.size > KEPT_LISTS) lists.clear();
+  if (isElement(value)) lists.add(name);
+  else if (member === undefined || value !== undefined) lists.delete(name);
+  return {
+    member: member === undefined ? "" : lists.has(name) && typeof member !== "string" ? "element of a list" : shown(member, 60),
+    value: value === undefined ? "" : `${isScore(value) ? "score " : ""}${shown(value, 80)}`,
+  };
+}
+
 /** Changes as they happen. */
 export function Live() {
   const { access } = useStatus();
   const [typed, setTyped] = useState(access?.prefixes?.[0] ?? "");
+  const [database, setDatabase] = useState(0);
   const [prefix, setPrefix] = useState(typed);
   const [rows, setRows] = useState<Row[]>([]);
   const [isPaused, setIsPaused] = useState(false);
@@ -32,16 +51,18 @@ export function Live() {
   useEffect(() => {
     const stop = new AbortController();
     let waiting: Row[] = [];
+    const lists = new Set<string>();
     setIsConnected(false);
     setFailure(null);
     (async () => {
-      for await (const { kind, key, member, value } of watch(prefix, stop.signal)) {
+      for await (const change of watch(prefix, stop.signal)) {
+        const { kind, key } = change;
         if (stop.signal.aborted) return;
         if (kind === "connected" || kind === "disconnected") setIsConnected(kind === "connected");
         if (key === undefined) continue;
         waiting.push({
           number: number.current++, at: new Date().toISOString(), kind,
-          key: shown(key, 60), member: member === undefined ? "" : shown(member, 60), value: value === undefined ? "" : shown(value, 80),
+          key: shownKey(key, (name) => shown(name, 60)), ...described(change, lists),
         });
         waiting = waiting.slice(-KEPT);
       }
@@ -66,13 +87,14 @@ export function Live() {
         onSubmit={(event) => {
           event.preventDefault();
           setRows([]);
-          setPrefix(typed);
+          setPrefix(databasePrefix(database) + typed);
         }}
       >
         <label>
           Changes of keys that begin with
           <input value={typed} onInput={(event) => setTyped(event.currentTarget.value)} placeholder="all keys" spellcheck={false} />
         </label>
+        <DatabaseChoice database={database} onChange={setDatabase} />
         <button class="primary">Watch</button>
         <button type="button" onClick={() => setIsPaused(!isPaused)}>{isPaused ? "Continue" : "Pause"}</button>
       </form>

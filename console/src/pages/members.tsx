@@ -1,7 +1,7 @@
 import { type ComponentChildren, Fragment } from "preact";
-import { useRef, useState } from "preact/hooks";
-import { type Answer, type Bytes, type MemberPage, call } from "../api";
-import { counted, isSame, shown, wholeKey } from "../bytes";
+import { useMemo, useRef, useState } from "preact/hooks";
+import { type Answer, type Bytes, type MemberPage, type Stored, call } from "../api";
+import { counted, isElement, isSame, isScore, number, scoreOf, shown, wholeKey } from "../bytes";
 import { Failure, useTask } from "../parts";
 import { Content } from "./content";
 import { Editor } from "./editor";
@@ -9,17 +9,46 @@ import { RemoveDialog } from "./remove";
 
 const PAGE = 100;
 
+/** The node lists a sorted set by name, so the console reads all of it and sorts it. This is how much it reads at a time. */
+const SORTED_MEMBERS = 100_000;
+const LARGEST_PAGE = 10_000;
+
+/** For each type: what a member is called, and the columns of the table. */
+const TYPES = {
+  map: { what: "field", region: "Fields", columns: ["Field", "Value"] },
+  set: { what: "element", region: "Elements", columns: ["Element"] },
+  list: { what: "element", region: "Elements", columns: ["Index", "Element"] },
+  "sorted set": { what: "member", region: "Members by score", columns: ["Rank", "Member", "Score"] },
+} as const;
+
+type Row = MemberPage["members"][number];
+
 /** The members that were read so far. */
 export interface Members extends MemberPage {
-  type: "map" | "set";
+  type: keyof typeof TYPES;
 }
+
+const typeOf = (value?: Stored | null) => (value === null ? "set" : isScore(value) ? "sorted set" : isElement(value) ? "list" : "map");
 
 /** A page of members, from the one after `after`. */
 export async function readMembers(key: Bytes, after?: Bytes): Promise<Members> {
   const page = await call<MemberPage>("POST", "/members", { key, after, limit: PAGE });
   // All of them may have been removed, although more follow.
   if (page.members.length === 0 && page.next !== null) return readMembers(key, page.next);
-  return { ...page, type: page.members[0]?.value === null ? "set" : "map" };
+  const all: Members = { ...page, type: typeOf(page.members[0]?.value) };
+  while (all.type === "sorted set" && all.next !== null && all.members.length < SORTED_MEMBERS) {
+    const more = await call<MemberPage>("POST", "/members", { key, after: all.next, limit: LARGEST_PAGE });
+    all.members.push(...more.members);
+    all.next = more.next;
+    if (more.status === "partial") [all.status, all.message] = [more.status, more.message];
+  }
+  return all;
+}
+
+/** The order of `ZRANGE`. The sort is stable, so members with equal scores stay in the order of their bytes. */
+function byScore(members: Row[]): Row[] {
+  const scored = members.map((row) => ({ row, score: isScore(row.value) ? scoreOf(row.value) : Infinity }));
+  return scored.sort((one, other) => Number(one.score > other.score) - Number(one.score < other.score)).map(({ row }) => row);
 }
 
 interface Props {
@@ -32,10 +61,14 @@ interface Props {
   onSaved: () => void;
 }
 
-/** The fields of a map with their values, or the elements of a set. One of them can be open. */
+/** The members of a map, set, list or sorted set. One of them can be open. */
 export function MemberTable({ page, canWrite, facts, buttons, onChange, onSaved }: Props) {
   const { key, members, next, type } = page;
-  const what = type === "map" ? "field" : "element";
+  const { what, region, columns } = TYPES[type];
+  const isSorted = type === "sorted set";
+  const isNumbered = isSorted || type === "list";
+  const [drawn, setDrawn] = useState(PAGE);
+  const rows = useMemo(() => (isSorted ? byScore(members).slice(0, drawn) : members), [members, drawn]);
   const [open, setOpen] = useState<Bytes | null>(null);
   const [asked, setAsked] = useState<"add" | "remove" | null>(null);
   const { busy, failure, run } = useTask();
@@ -76,31 +109,39 @@ export function MemberTable({ page, canWrite, facts, buttons, onChange, onSaved 
         <dt>Size</dt><dd>{next === null ? "" : "more than "}{counted(members.length, what)}</dd>
       </dl>
       <p class="buttons">
-        {canWrite && <button onClick={() => setAsked("add")}>New {what}</button>}
+        {canWrite && !isNumbered && <button onClick={() => setAsked("add")}>New {what}</button>}
         {buttons}
       </p>
-      <div class="scroll" tabIndex={0} role="region" aria-label={type === "map" ? "Fields" : "Elements"} ref={table}>
-        <table class="members">
+      {isSorted && next !== null && (
+        <p role="status">
+          These ranks are among the first {number(members.length)} members by name. Others may have lower scores.{" "}
+          <button disabled={busy} onClick={more}>Read more</button>
+        </p>
+      )}
+      <div class="scroll" tabIndex={0} role="region" aria-label={region} ref={table}>
+        <table class={isNumbered ? "members numbered" : "members"}>
           <thead>
-            <tr>{(type === "map" ? ["Field", "Value"] : ["Element"]).map((title) => <th key={title} scope="col">{title}</th>)}</tr>
+            <tr>{columns.map((title) => <th key={title} scope="col">{title}</th>)}</tr>
           </thead>
           <tbody>
-            {members.map((row) => {
+            {rows.map((row, at) => {
               const { member, value } = row;
               const isOpen = isSame(member, open);
               return (
                 <Fragment key={JSON.stringify(member)}>
                   <tr>
+                    {isNumbered && <td class="muted">{at}</td>}
                     <th scope="row">
                       <button aria-expanded={isOpen} onClick={() => setOpen(isOpen ? null : member)}>
-                        {isOpen && value !== null ? wholeKey(member) : shown(member, 80)}
+                        {/* The member of a list is a position, which only gives the order. */}
+                        {isElement(value) ? shown(value, 80) : isOpen && type === "map" ? wholeKey(member) : shown(member, 80)}
                       </button>
                     </th>
-                    {type === "map" && <td>{value !== null && shown(value, 80)}</td>}
+                    {(type === "map" || isSorted) && <td>{value !== null && shown(value, 80)}</td>}
                   </tr>
                   {isOpen && (
                     <tr>
-                      <td colSpan={type === "map" ? 2 : 1}>
+                      <td colSpan={columns.length}>
                         <Content
                           cell={{ key, ...row }}
                           canWrite={canWrite}
@@ -126,8 +167,9 @@ export function MemberTable({ page, canWrite, facts, buttons, onChange, onSaved 
         </table>
       </div>
       <Failure message={failure} />
-      {next !== null && <p class="buttons"><button disabled={busy} onClick={more}>More {what}s</button></p>}
-      {asked === "add" && <Editor name={key} type={type} before={null} onWritten={written} onClose={() => setAsked(null)} />}
+      {rows.length < members.length && <p class="buttons"><button onClick={() => setDrawn(drawn + PAGE)}>More {what}s</button></p>}
+      {!isSorted && next !== null && <p class="buttons"><button disabled={busy} onClick={more}>More {what}s</button></p>}
+      {asked === "add" && (type === "map" || type === "set") && <Editor name={key} type={type} before={null} onWritten={written} onClose={() => setAsked(null)} />}
     </>
   );
 }

@@ -4,7 +4,7 @@ import { counted, duration, number, size } from "../bytes";
 import { Chart } from "../chart";
 import { health, trouble } from "../health";
 import { CALLS, value } from "../metrics";
-import { Banner, State } from "../parts";
+import { Banner, Boundary, State } from "../parts";
 import { type Status, memoryShare, useStatus } from "../status";
 
 const perSecond = (rate: number) => (rate < 10 ? `${Math.round(10 * rate) / 10}/s` : `${number(Math.round(rate))}/s`);
@@ -40,7 +40,7 @@ export function Overview() {
         <Chart title="Memory" atLeast={1_024} names={["used"]} times={times} format={size}
           rows={[points.map((point) => point.memory)]} />
       </div>
-      <SlowRequests />
+      <Boundary><SlowRequests /></Boundary>
     </>
   );
 }

@@ -1,10 +1,10 @@
 import { type Answer, ApiError, type Cell, call } from "../api";
-import { wholeKey } from "../bytes";
+import { isElement, shown, shownKey, wholeKey } from "../bytes";
 import { Dialog } from "../parts";
 
 interface Props {
   cell: Cell;
-  what: "key" | "field" | "element";
+  what: "key" | "field" | "element" | "member";
   /** Somebody else has written another value. */
   onChanged: (answer: Answer) => void;
   onRemoved: (answer: Answer) => void;
@@ -24,9 +24,10 @@ export function RemoveDialog({ cell, what, onChanged, onRemoved, onClose }: Prop
       throw new Error(`Somebody else has changed this ${what}. Look at the new value first.`);
     }
   };
+  const name = member === undefined ? shownKey(key, wholeKey) : isElement(value) ? shown(value) : wholeKey(member);
   return (
     <Dialog title={`Remove this ${what}?`} action="Remove" danger onConfirm={remove} onClose={onClose}>
-      <p>The {what} <code>{wholeKey(member ?? key)}</code> is removed on all nodes. This cannot be undone.</p>
+      <p>The {what} <code>{name}</code> is removed on all nodes. This cannot be undone.</p>
     </Dialog>
   );
 }

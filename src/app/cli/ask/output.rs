@@ -17,8 +17,15 @@ use super::answers::{
 /// to a terminal is printed exactly as it is stored.
 pub(crate) fn data(call: OpKind, answer: &DataAnswer, is_terminal: bool) -> Cow<'_, [u8]> {
     match (call, &answer.value, &answer.timestamp) {
-        (OpKind::Get, Some(JsonValue::Bytes(JsonBytes::Text(text))), _) if is_terminal => {
-            format!("{}\n", escape_control_chars(text)).into_bytes().into()
+        (
+            OpKind::Get,
+            Some(
+                JsonValue::Bytes(JsonBytes::Text(text)) | JsonValue::Element(JsonBytes::Text(text)),
+            ),
+            _,
+        ) if is_terminal => format!("{}\n", escape_control_chars(text)).into_bytes().into(),
+        (OpKind::Get, Some(JsonValue::Score(score)), _) if is_terminal => {
+            format!("{score}\n").into_bytes().into()
         }
         (OpKind::Get, Some(value), _) if is_terminal => {
             let length = value.to_bytes().len();
@@ -49,15 +56,17 @@ pub(crate) fn data(call: OpKind, answer: &DataAnswer, is_terminal: bool) -> Cow<
     }
 }
 
-/// A line for a member of a map or set.
+/// A line for a member. The position of an element of a list is left out: it is binary, and only gives the order.
 pub(crate) fn member(answer: &MemberAnswer, as_json: bool, is_terminal: bool) -> Vec<u8> {
     let mut line = if as_json {
         let json = json!(answer).to_string();
         if is_terminal { escape_json_control_chars(&json).into_owned() } else { json }.into_bytes()
     } else {
-        let value = answer.value.as_ref().map(JsonValue::to_bytes);
-        let tab = if value.is_some() { &b"\t"[..] } else { b"" };
-        let line = [answer.member.as_bytes(), tab, &value.unwrap_or_default()].concat();
+        let line = match &answer.value {
+            None => answer.member.as_bytes().to_vec(),
+            Some(JsonValue::Element(element)) => element.as_bytes().to_vec(),
+            Some(value) => [answer.member.as_bytes(), b"\t", &value.to_bytes()].concat(),
+        };
         if is_terminal {
             escape_control_chars(&String::from_utf8_lossy(&line)).into_owned().into_bytes()
         } else {
@@ -225,6 +234,17 @@ const fn yes(is_so: bool) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_terminal_gets_scores_and_elements_of_lists_as_text() {
+        for (value, shown) in [(r#"{"score":"1.5"}"#, "1.5\n"), (r#"{"element":"a"}"#, "a\n")] {
+            let answer = format!(
+                r#"{{"status":"success","value":{value},"timestamp":"t","quorum":{{"required":1,"achieved":1}},"message":""}}"#
+            );
+            let answer = serde_json::from_str(&answer).unwrap();
+            assert_eq!(data(OpKind::Get, &answer, true), shown.as_bytes());
+        }
+    }
 
     fn asked() -> ClusterAnswer {
         serde_json::from_str(

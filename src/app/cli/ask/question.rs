@@ -108,7 +108,7 @@ time.
 Examples:
   lally increment visits
   lally increment stock:17 -3
-  lally increment visits --member /about
+  lally increment pages --member /about
 
 {CODES}"))]
     #[command(visible_alias = "incr")]
@@ -128,7 +128,8 @@ Examples:
     },
     /// Lists the members of a map or set, one per line, in the order of their bytes.
     #[command(after_help = format!("\
-The value of a member follows its name, after a tab. With --json, each line is an object with \
+The value or score of a member follows its name, after a tab. A list is printed in order, one \
+element per line. With --json, each line is an object with \
 \"member\" and \"value\".
 
 Examples:
