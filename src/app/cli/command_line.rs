@@ -25,11 +25,13 @@ second one stops it immediately. SIGHUP reloads the configuration, and the node 
 
 Examples:
   lally
-      A single node with the defaults: HTTP on 127.0.0.1:3000, gRPC on 127.0.0.1:50071
-  lally --http-port 3001 --grpc-port 50072 --data-dir ./node-2 --seed-node 127.0.0.1:50071
+      A single node on 127.0.0.1, with the default ports: HTTP 3000, Redis 6379, gRPC 50071
+  lally --http-port 3001 --redis-port 6380 --grpc-port 50072 --data-dir n2 \\
+    --seed-node 127.0.0.1:50071
       A second node on the same host
-  lally --bind 0.0.0.0 --seed-node db-1:50071 --read-quorum majority --write-quorum majority
-      A node in a cluster of several hosts, where reads see every acknowledged write
+  lally --bind 0.0.0.0 --insecure --seed-node db-1:50071 --write-quorum majority
+      A node in a cluster of several hosts, on a network that you trust. On any other network,
+      use tokens and TLS instead of --insecure: see docs/security.md
   lally config check --config /etc/lally/lally.yml
       Check whether a node would start with this file
   lally add greeting hello && lally get greeting && lally status
@@ -142,8 +144,9 @@ mod tests {
             let after = command.get_after_help().unwrap().to_string();
             for line in after.lines().filter(|line| line.starts_with("  lally")) {
                 // Only up to the first shell operator.
-                let given =
-                    line.split_whitespace().take_while(|w| !["|", ">", "<", "&&"].contains(w));
+                let given = line
+                    .split_whitespace()
+                    .take_while(|w| !["|", ">", "<", "&&", "\\"].contains(w));
                 assert!(CommandLine::try_parse_from(given).is_ok(), "{line}");
                 examples += 1;
             }

@@ -19,6 +19,7 @@ pub enum ManualCommand {
     /// Prints a completion script for a shell.
     #[command(after_help = "\
 Examples:
+  mkdir -p ~/.local/share/bash-completion/completions ~/.zfunc ~/.config/fish/completions
   lally completions bash > ~/.local/share/bash-completion/completions/lally
   lally completions zsh > ~/.zfunc/_lally
   lally completions fish > ~/.config/fish/completions/lally.fish

@@ -80,7 +80,10 @@ const BACKLOG: i32 = 4_096;
 fn listen_if_free(ip: IpAddr, port: u16) -> Option<(TcpListener, SocketAddr)> {
     let listener = listen(ip, port, "--redis-port");
     if let Err(error) = &listener {
-        tracing::info!(%error, "no port for Redis clients; set redis_port to another one, or to off");
+        tracing::warn!(
+            %error,
+            "no port for Redis clients: redis-cli and others on this port talk to another server, not to this node; set redis_port to a free port, or to off"
+        );
     }
     listener.ok()
 }

@@ -178,7 +178,7 @@ fn the_members_are_shown_as_the_node_sees_them() {
 /// Run as they stand, one after the other, by a shell that knows where the node is.
 #[test]
 fn the_commands_of_the_documents_do_what_they_say() {
-    let documents = [include_str!("../../../README.md"), include_str!("../../../docs/commands.md")];
+    let documents = [include_str!("../../../docs/commands.md")];
     let commands = ["get", "add", "remove", "nodes", "cluster", "status"];
     let is_one = |line: &&str| {
         let mut words = line.split_whitespace();

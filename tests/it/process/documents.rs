@@ -3,7 +3,8 @@
 //! A command block is run by `bash -e` as it stands, against nodes of the test's own: only hosts, paths
 //! and identities that a reader replaces too are others. A block that is new is run without being
 //! registered anywhere. What needs more than a test has is in [`ELSEWHERE`] (another test does it) or in
-//! [`PARTLY`], whose blocks are checked as far as they can be.
+//! [`PARTLY`], whose blocks are checked as far as they can be. The blocks of the README build on each other, so
+//! `readme.rs` runs them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,8 +25,7 @@ const CONTAINERS: &str = "tests/containers/run";
 const PLANNED_STOPS: &str = "a_rolling_restart_fails_no_request_and_loses_no_write";
 
 /// Blocks that another test runs: the document, how the block begins, the name of the test or its file.
-const ELSEWHERE: [(&str, &str, &str); 16] = [
-    ("README.md", "lally backup", "the_backups_of_the_documents_are_made_and_nodes_start_on_them"),
+const ELSEWHERE: [(&str, &str, &str); 15] = [
     (
         "docs/backup.md",
         "lally --data-dir /var/lib/lally --replay-log",
@@ -67,10 +67,10 @@ const PARTLY: [(&str, &str, &str); 8] = [
     ("docs/installation.md", "helm", "needs a Kubernetes cluster"),
 ];
 
-struct Block {
+pub(super) struct Block {
     document: String,
-    language: String,
-    text: String,
+    pub(super) language: String,
+    pub(super) text: String,
 }
 
 impl Block {
@@ -107,7 +107,7 @@ pub fn files(dir: &Path, ending: &str, deep: bool) -> Vec<PathBuf> {
 }
 
 /// The fenced blocks of a text, without their indentation.
-fn blocks_of(document: &str, text: &str) -> Vec<Block> {
+pub(super) fn blocks_of(document: &str, text: &str) -> Vec<Block> {
     let mut blocks = Vec::new();
     let mut open: Option<(usize, Block)> = None;
     for line in text.lines() {
@@ -163,8 +163,7 @@ pub(super) fn run(script: &str, dir: &Path, env: &[(&str, String)]) -> Result<()
     let script = format!(
         "lally() {{ if [ \"$1\" = bench ]; then set -- \"$@\" --duration 1s --warmup 0s; fi; \
          '{BINARY}' \"$@\"; }}\n\
-         cargo() {{ case $1 in run) timeout 2 '{BINARY}' || [ $? = 124 ] ;; \
-         test) \"$CARGO\" \"$@\" ;; esac; }}\n\
+         cargo() {{ if [ \"$1\" = test ]; then \"$CARGO\" \"$@\"; fi; }}\n\
          pidof() {{ echo \"$NODE_PID\"; }}\n\
          redis-cli() {{ command redis-cli -e -p \"$REDIS_PORT\" \"$@\"; }}\n\
          trap 'kill $(jobs -p) 2> /dev/null || :; wait' EXIT\n{script}"
@@ -247,7 +246,7 @@ fn run_beside_a_node(block: &str) -> Result<(), String> {
 
 fn run_commands(block: &str) -> Result<(), String> {
     let cluster = ["localhost:3001", "localhost:3002", "localhost:3003", "$NODE"];
-    if block.contains("cargo run") || block.contains(" --data-dir ") && block.contains(" &\n") {
+    if block.contains(" --data-dir ") && block.contains(" &\n") {
         run_alone(block)
     } else if cluster.iter().any(|host| block.contains(host)) {
         run_in_cluster(block)
@@ -352,7 +351,8 @@ fn check_value(setting: &str, help: &str) -> Result<(), String> {
 fn every_block_of_the_documents_does_what_it_is_there_for() {
     let (mut wrong, mut ran) = (Vec::new(), 0);
     for block in blocks() {
-        let listed = block.is_in(&ELSEWHERE) || block.is_in(&PARTLY);
+        let listed =
+            block.document == "README.md" || block.is_in(&ELSEWHERE) || block.is_in(&PARTLY);
         let done = match (block.language.as_str(), listed) {
             ("sh", true) => check_names(&block.text),
             ("sh", false) => {

@@ -13,10 +13,10 @@
 //! back as they were), [`durable_names`] (what a power cut must not take), [`dataset`],
 //! [`expiry`], [`many_keys`] (listings, batches, imports), [`watching`], [`redis`] (its clients), [`ask`] (`lally get` and the like), [`log_commands`], [`log_import`] and [`log_repair`] (`lally log ...`, recovering from peers),
 //! [`hooks`] (rules, and webhooks), [`log_refusals`] (logs that no node starts on),
-//! [`service_manager`] (what systemd is told), [`traces`] (what a collector is), [`prometheus`] (what it makes of the metrics), [`packaging`] and [`debian`] (containers, services), [`readme`] (what it tells people to type) [`documents`] (every block of every document) and [`campaigns`] (those that take hours).
+//! [`service_manager`] (what systemd is told), [`traces`] (what a collector is), [`prometheus`] (what it makes of the metrics), [`packaging`] and [`debian`] (containers, services), [`readme`] (what it tells people to type), [`help`] (the examples of `--help`), [`documents`] (every block of every document) and [`campaigns`] (those that take hours).
 //!
 //! The harness: [`node`] runs a process, [`client`] speaks HTTP so plainly that the raw text of an
-//! answer can be checked, [`ring`] starts several nodes and waits for them, [`receiver`] is what webhooks call, [`program`] starts what is not ours, [`wait`] waits for
+//! answer can be checked, [`ring`] starts several nodes and waits for them, [`receiver`] is what webhooks call, [`program`] starts what is not ours, [`terminal`] is a shell to paste into, [`wait`] waits for
 //! facts, [`frames`] is HTTP/2 by hand, [`mutation`] makes wrong what was right, [`turn`] keeps a small machine from running everything at once.
 
 mod abuse;
@@ -47,6 +47,7 @@ mod full_disk;
 mod full_disks;
 mod full_memory;
 mod generated;
+mod help;
 mod hooks;
 mod http;
 mod large_join;
@@ -83,6 +84,7 @@ mod settings;
 mod shape;
 mod slow_disk;
 pub(super) mod system_clock;
+mod terminal;
 mod traces;
 pub(super) mod turn;
 mod upgrade;

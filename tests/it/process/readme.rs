@@ -1,19 +1,43 @@
 //! What the README and the API reference tell people to type does what they say.
 //!
-//! The command lines are taken from the documents; only ports, paths and the name of the program
-//! are replaced. Needs `curl`.
+//! The blocks of the README are pasted into two terminals, in order and without a pause. The test waits only where the
+//! README tells its reader to. It replaces ports, `/tmp` and the build, and makes benchmarks short. Needs `curl` and
+//! `redis-cli`.
 
+use std::collections::BTreeSet;
+use std::fs;
 use std::process::Command;
 
 use serde_json::Value;
 
-use super::node::{Node, Setup};
-use super::ring;
+use super::documents::blocks_of;
+use super::node::{Node, Setup, with_free_ports};
+use super::shape::shape;
+use super::terminal::{SHORT_BENCH, Terminal};
 
 const README: &str = include_str!("../../../README.md");
 const API: &str = include_str!("../../../docs/api.md");
 const BACKUP: &str = include_str!("../../../docs/backup.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
+
+/// The blocks of commands in the README, in order: a part of each, and what it must print.
+const PASTED: [(&str, &[&str]); 12] = [
+    ("cargo run", &["Redis listening"]),
+    ("/add", &[r#""value":"hello""#]),
+    ("redis-cli get", &["hello\n"]),
+    ("export PATH", &["hello", "stored at", "removed", "ready"]),
+    // Not run, since it runs this test.
+    (TESTS, &[]),
+    ("--seed-node", &[r#""value":"v""#, r#""required":2"#, "}1\n", "alive"]),
+    ("kill", &[]),
+    ("lally config", &["http_port"]),
+    ("lally bench", &["0 partial, 0 errors"]),
+    ("lally backup", &[]),
+    ("--replay-log", &["log replayed"]),
+    ("lally log", &[]),
+];
+
+const TESTS: &str = "cargo test";
 
 /// The lines of a document that begin like this, without comments.
 fn lines<'a>(document: &'a str, begins: &'a str) -> impl Iterator<Item = &'a str> {
@@ -66,51 +90,48 @@ fn the_backups_of_the_documents_are_made_and_nodes_start_on_them() {
     let place = tempfile::tempdir().unwrap();
     let here = |name: &str| place.path().join(name).display().to_string();
     let (http, grpc) = (node.http().to_string(), node.grpc().to_string());
-    for (number, document) in [README, BACKUP].into_iter().enumerate() {
-        let places = [
-            ("/backup/monday", here(&format!("monday-{number}"))),
-            ("/backup/tuesday", here(&format!("tuesday-{number}"))),
-            ("/var/lib/lally", here(&format!("lally-{number}"))),
-            ("/var/lib/lally-2", here(&format!("lally-2-{number}"))),
-            ("./restored", here(&format!("restored-{number}"))),
-            ("db-2.internal:3000", http.clone()),
-            ("127.0.0.1:50071", grpc.clone()),
-        ];
-        let (mut made, mut started) = (0, 0);
-        for line in lines(document, "lally ") {
-            let mut words = words(line, &places);
-            if words[0] == "backup" {
-                // The port of the machine's configuration.
-                if !words.iter().any(|word| word == "--from") {
-                    words.extend(["--from".to_owned(), http.clone()]);
-                }
-                let backup = Setup::new().http_port(None).grpc_port(None).args(&words).run();
-                assert_eq!(backup.code, Some(0), "{line}: {backup:?}");
-                made += 1;
-            } else if words[0].starts_with("--") {
-                let is_port = |word: &String| word == "--http-port" || word == "--grpc-port";
-                while let Some(at) = words.iter().position(is_port) {
-                    words.drain(at..at + 2);
-                }
-                let restored = Setup::new().args(&words).start_ready();
-                assert_eq!(restored.holdings(), node.holdings(), "{line}");
-                started += 1;
+    let places = [
+        ("/backup/monday", here("monday")),
+        ("/backup/tuesday", here("tuesday")),
+        ("/var/lib/lally", here("lally")),
+        ("/var/lib/lally-2", here("lally-2")),
+        ("db-2.internal:3000", http.clone()),
+        ("127.0.0.1:50071", grpc),
+    ];
+    let (mut made, mut started) = (0, 0);
+    for line in lines(BACKUP, "lally ") {
+        let mut words = words(line, &places);
+        if words[0] == "backup" {
+            // The port of the machine's configuration.
+            if !words.iter().any(|word| word == "--from") {
+                words.extend(["--from".to_owned(), http.clone()]);
             }
+            let backup = Setup::new().http_port(None).grpc_port(None).args(&words).run();
+            assert_eq!(backup.code, Some(0), "{line}: {backup:?}");
+            made += 1;
+        } else if words[0].starts_with("--") {
+            let is_port = |word: &String| word == "--http-port" || word == "--grpc-port";
+            while let Some(at) = words.iter().position(is_port) {
+                words.drain(at..at + 2);
+            }
+            let restored = Setup::new().args(&words).start_ready();
+            assert_eq!(restored.holdings(), node.holdings(), "{line}");
+            started += 1;
         }
-        assert!(made >= 1 && started >= 1, "{made} {started}");
     }
+    assert!(made >= 1 && started >= 1, "{made} {started}");
 }
 
 #[test]
-fn the_calls_of_the_readme_and_of_the_reference_succeed_on_one_node() {
+fn the_calls_of_the_reference_succeed_on_one_node() {
     let node = Setup::new().start_ready();
     let mut called = 0;
-    for document in [README, API, OPERATIONS] {
+    for document in [API, OPERATIONS] {
         for line in lines(document, "curl ").filter(|line| line.contains("localhost:3000")) {
             if line.contains("--output") {
                 saves_a_backup(line, &node);
                 called += 1;
-            // A quorum of more than one node is for the three below.
+            // One node cannot meet a larger quorum.
             } else if !line.contains("quorum") {
                 succeeds(line, &[("localhost:3000", &node)]);
                 called += 1;
@@ -121,32 +142,57 @@ fn the_calls_of_the_readme_and_of_the_reference_succeed_on_one_node() {
 }
 
 #[test]
-fn the_three_nodes_of_the_readme_form_a_cluster_that_takes_its_calls() {
-    let mut nodes: Vec<Node> = Vec::new();
-    for line in lines(README, "target/release/lally --data-dir /tmp/") {
-        let mut setup = Setup::new();
-        let words: Vec<_> = line.split_whitespace().skip(1).collect();
-        for pair in words.chunks(2) {
-            setup = match pair {
-                // Free ports, and a directory of the test's own.
-                ["--http-port" | "--grpc-port" | "--data-dir", _] => setup,
-                ["--seed-node", "127.0.0.1:50071"] => setup.seed(nodes[0].grpc()),
-                other => setup.args(other),
-            };
+#[ignore = "needs redis-cli; run by make test-system"]
+fn every_block_of_the_readme_works_in_order_and_at_the_speed_of_pasting() {
+    let dir = tempfile::tempdir().unwrap();
+    Terminal::install(&dir.path().join("target/release"));
+    fs::create_dir(dir.path().join("tmp")).unwrap();
+    // A port gets the same replacement everywhere, so nodes that would collide still do.
+    let defaults = "export LALLY_HTTP_PORT=3000 LALLY_REDIS_PORT=6379 LALLY_GRPC_PORT=50071";
+    let text = format!("{defaults}\n{README}");
+    let words = text.split(|c: char| !c.is_ascii_digit());
+    let is_port =
+        |word: &&str| matches!(word.parse(), Ok(3_000..3_010 | 6_379..6_390 | 50_071..50_100));
+    let ports: Vec<_> = words.filter(is_port).collect::<BTreeSet<_>>().into_iter().collect();
+    let text = with_free_ports(&text, &ports)
+        .replace("/tmp/", "./tmp/")
+        .replace("\nlally bench", &format!("\nlally bench {SHORT_BENCH}"));
+    let (defaults, readme) = text.split_once('\n').unwrap();
+    let open = || {
+        let mut terminal = Terminal::open(dir.path());
+        terminal.paste(defaults);
+        terminal.paste(r#"redis-cli() { command redis-cli -e -p "$LALLY_REDIS_PORT" "$@"; }"#);
+        terminal
+    };
+    let (mut first, mut second) = (open(), open());
+    let (mut expected, mut printed) = (PASTED.iter(), String::new());
+    for block in blocks_of("README.md", readme) {
+        let text = &block.text;
+        if block.language == "json" {
+            // It shows the last response.
+            let last = &printed[printed.rfind(r#"{"status""#).unwrap()..];
+            assert_eq!(shape(text), shape(last.trim()));
+            continue;
         }
-        nodes.push(setup.start_ready());
+        let entry = expected.next().filter(|(part, _)| text.contains(part));
+        let (part, prints) = entry.unwrap_or_else(|| panic!("add this block to PASTED:\n{text}"));
+        printed = if *part == TESTS {
+            continue;
+        } else if let Some(rest) = text.strip_prefix("cargo run --release") {
+            first.interrupt();
+            first = open();
+            let flags = rest.strip_prefix(" --").unwrap_or(rest);
+            first.start(&format!("target/release/lally{flags}"), " INFO ready")
+        } else {
+            second.paste(text)
+        };
+        for wanted in *prints {
+            assert!(printed.contains(wanted), "{text}did not print {wanted:?}:\n{printed}");
+        }
+        // `curl` ends with 0 whatever the response is.
+        for failure in [r#""status":"partial""#, r#""status":"error""#, r#""value":null"#] {
+            assert!(!printed.contains(failure), "{text}printed {failure}:\n{printed}");
+        }
     }
-    assert_eq!(nodes.len(), 3);
-    ring::wait_joined(&nodes);
-    let hosts = [
-        ("localhost:3001", &nodes[0]),
-        ("localhost:3002", &nodes[1]),
-        ("localhost:3003", &nodes[2]),
-    ];
-    let calls: Vec<_> =
-        lines(README, "curl localhost:300").filter(|l| !l.contains(":3000")).collect();
-    assert!(calls.len() >= 4, "{calls:?}");
-    for line in calls {
-        succeeds(line, &hosts);
-    }
+    assert_eq!(expected.next(), None, "this block is not in the README");
 }

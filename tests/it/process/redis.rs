@@ -657,7 +657,7 @@ fn a_port_that_is_taken_only_matters_if_it_was_chosen() {
     // Whoever else has the default port does just as well.
     let _taken = TcpListener::bind(("127.0.0.1", 6_379));
     let node = Setup::new().env("LALLY_REDIS_PORT", "").start_ready();
-    node.wait_for_log(&["no port for Redis clients", "redis_port"]);
+    node.wait_for_log(&["WARN", "no port for Redis clients", "another server", "redis_port"]);
     let port = free_port();
     let _taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
     let finished = Setup::new().args(["--redis-port", &port.to_string()]).run();
