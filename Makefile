@@ -188,7 +188,7 @@ speed: ## Compare nodes and clusters with the bare HTTP stack in three runs of e
 
 .PHONY: paths
 paths: ## How long each path of a request takes
-	$(CARGO) bench --bench paths
+	$(CARGO) bench --features benches --bench paths
 
 # Needs valgrind and python3.
 .PHONY: compare
@@ -226,9 +226,9 @@ hostile: ## Test 10,000 connections, 100,000 mutated requests, 10,000,000 wrong 
 		LALLY_TEST_OFFERED=$${OFFERED:-10000000} LALLY_MEMORY_RESULT=$(RESULTS)/memory.md \
 		$(CARGO) test --release --test it -- --include-ignored --nocapture idle_and_slow mutated_requests wrong_commands more_keys_than
 
-# Needs a C++ compiler (apt-get install g++), and crates that the product does not. See docs/limits.md.
+# Needs Clang (apt-get install clang libclang-rt-dev), and crates that the product does not. See docs/limits.md.
 .PHONY: fuzz
-fuzz: ## Fuzz all parsers of outside input: TARGET (log, config, bodies, messages, redis; all) for SECONDS (60) each
+fuzz: ## Fuzz all parsers of outside input: TARGET (log, config, bodies, messages, redis, scripts; all) for SECONDS (60) each
 	rm -f $(RESULTS)/fuzz.md
 	LALLY_FUZZ_RESULT=$(RESULTS)/fuzz.md fuzz/run $(SECONDS) $(TARGET)
 

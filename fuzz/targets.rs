@@ -6,7 +6,7 @@
 use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -24,6 +24,7 @@ use lally::adapters::swim::{Swim, SwimOptions};
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
 use lally::domain::{LocalData, NodeId, Start};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
@@ -36,12 +37,13 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub type Target = fn(&[u8]);
 
 /// The name and the function of each target. The name is that of its corpus, too.
-pub const TARGETS: [(&str, Target); 5] = [
+pub const TARGETS: [(&str, Target); 6] = [
     ("log", log),
     ("config", config_file),
     ("bodies", bodies),
     ("messages", messages),
     ("redis", redis),
+    ("scripts", scripts),
 ];
 
 /// A file of a log: checked, and printed.
@@ -87,23 +89,57 @@ pub fn bodies(bytes: &[u8]) {
 /// What a Redis client sends.
 pub fn redis(bytes: &[u8]) {
     in_a_runtime(async {
-        let node = node().await;
         let programs = RedisPrograms::default();
-        node.run_programs_of(Arc::new(programs.clone()));
-        let (near, far) = tokio::io::duplex(1 << 16);
-        let serving = serve_stream(far, node.client_api(), programs);
-        let (mut replies, mut commands) = tokio::io::split(near);
-        let talking = async {
-            commands.write_all(bytes).await.ok();
-            commands.shutdown().await.ok();
-        };
-        let listening = async {
-            let mut reply = [0; 4_096];
-            while replies.read(&mut reply).await.is_ok_and(|count| count > 0) {}
-        };
-        // It fails if the client is gone before all replies were sent.
-        let (_, (), ()) = tokio::join!(serving, talking, listening);
+        serve_redis(&redis_node(&programs).await, &programs, bytes).await;
     });
+}
+
+/// The text of a script. After a `!`, the bytes choose library functions and their arguments instead (`calls.lua`).
+///
+/// All scripts run in the same Lua, as on a node. So this also finds what one leaves behind.
+pub fn scripts(bytes: &[u8]) {
+    /// To start a node takes far longer than a script. It is replaced after so many, since its log grows.
+    const SCRIPTS_PER_NODE: u32 = 1_000;
+    static PROGRAMS: LazyLock<RedisPrograms> = LazyLock::new(RedisPrograms::default);
+    static RUNNING: Mutex<Option<(Node, Runtime, u32)>> = Mutex::new(None);
+    let (script, argument) = match bytes {
+        [b'!', choices @ ..] => (&include_bytes!("calls.lua")[..], choices),
+        script => (script, &b"argument"[..]),
+    };
+    let mut command = b"*5\r\n".to_vec();
+    for text in [b"EVAL", script, b"1", b"key", argument] {
+        command.extend([format!("${}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat());
+    }
+    let mut running = RUNNING.lock().expect("no script has panicked");
+    running.take_if(|(.., count)| *count == SCRIPTS_PER_NODE);
+    let (node, runtime, count) = running.get_or_insert_with(|| {
+        let runtime = runtime();
+        (runtime.block_on(redis_node(&PROGRAMS)), runtime, 0)
+    });
+    *count += 1;
+    run_in(runtime, serve_redis(node, &PROGRAMS, &command));
+}
+
+async fn redis_node(programs: &RedisPrograms) -> Node {
+    let node = node().await;
+    node.run_programs_of(Arc::new(programs.clone()));
+    node
+}
+
+async fn serve_redis(node: &Node, programs: &RedisPrograms, bytes: &[u8]) {
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let serving = serve_stream(far, node.client_api(), programs.clone());
+    let (mut replies, mut commands) = tokio::io::split(near);
+    let talking = async {
+        commands.write_all(bytes).await.ok();
+        commands.shutdown().await.ok();
+    };
+    let listening = async {
+        let mut reply = [0; 4_096];
+        while replies.read(&mut reply).await.is_ok_and(|count| count > 0) {}
+    };
+    // It fails if the client is gone before all replies were sent.
+    let (_, (), ()) = tokio::join!(serving, talking, listening);
 }
 
 /// The calls that a node takes from its peers.
@@ -225,8 +261,14 @@ async fn node() -> Node {
 }
 
 fn in_a_runtime(work: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let done =
-        runtime.expect("a runtime").block_on(async { tokio::time::timeout(PATIENCE, work).await });
+    run_in(&runtime(), work);
+}
+
+fn runtime() -> Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
+}
+
+fn run_in(runtime: &Runtime, work: impl Future<Output = ()>) {
+    let done = runtime.block_on(async { tokio::time::timeout(PATIENCE, work).await });
     assert!(done.is_ok(), "it hangs");
 }

@@ -38,7 +38,24 @@ const HEADER: &str = "\
 #[derive(Debug)]
 pub struct TokenFile {
     path: PathBuf,
+    can_deny: CanDeny,
     known: ArcSwap<Vec<Known>>,
+}
+
+/// Whether a name in `deny` is that of a Redis command or of a group of them. A typo must not allow a command.
+pub type CanDeny = fn(&str) -> bool;
+
+/// What a new token is to allow.
+#[derive(Debug, Clone, Copy)]
+pub struct NewToken<'a> {
+    /// Its name in the file.
+    pub name: &'a str,
+    /// Its role.
+    pub role: Role,
+    /// The prefixes of its keys and channels. None means all.
+    pub prefixes: &'a [String],
+    /// The Redis commands that it must not call.
+    pub deny: &'a [String],
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,6 +95,8 @@ struct Line {
     role: String,
     sha256: String,
     prefixes: Option<Vec<String>>,
+    #[serde(default)]
+    deny: Vec<String>,
 }
 
 impl TokenFile {
@@ -85,9 +104,9 @@ impl TokenFile {
     ///
     /// # Errors
     /// [`TokenError`].
-    pub fn open(path: &Path) -> Result<Self, TokenError> {
-        let known = ArcSwap::from_pointee(read(path)?);
-        Ok(Self { path: path.to_owned(), known })
+    pub fn open(path: &Path, can_deny: CanDeny) -> Result<Self, TokenError> {
+        let known = ArcSwap::from_pointee(read(path, can_deny)?);
+        Ok(Self { path: path.to_owned(), can_deny, known })
     }
 
     /// Reads the file again. Calling the returned function replaces the present tokens.
@@ -95,7 +114,7 @@ impl TokenFile {
     /// # Errors
     /// [`TokenError`].
     pub fn reread(this: &Arc<Self>) -> Result<impl FnOnce() + Send + use<>, TokenError> {
-        let (this, known) = (Arc::clone(this), Arc::new(read(&this.path)?));
+        let (this, known) = (Arc::clone(this), Arc::new(read(&this.path, this.can_deny)?));
         Ok(move || this.known.store(known))
     }
 
@@ -122,12 +141,7 @@ impl Authenticator for TokenFile {
 ///
 /// # Errors
 /// [`TokenError`], also if the file has a token with this name. The file is unchanged then.
-pub fn create(
-    path: &Path,
-    name: &str,
-    role: Role,
-    prefixes: &[String],
-) -> Result<String, TokenError> {
+pub fn create(path: &Path, new: NewToken<'_>, can_deny: CanDeny) -> Result<String, TokenError> {
     // If the path is a link, replaces its target, not the link.
     let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let failed = |error| TokenError::Io { path: path.to_owned(), error };
@@ -139,24 +153,28 @@ pub fn create(
     };
     let token = format!("{PREFIX}{}", hexadecimal(&rand::random::<Hash>()));
     let end = if before.ends_with('\n') { "" } else { "\n" };
-    let after = format!("{before}{end}{}", entry(name, role, prefixes, &token));
+    let after = format!("{before}{end}{}", entry(new, &token));
     // Checks the result, because the new entry may not fit the existing contents.
-    parse(path, &after)?;
+    parse(path, &after, can_deny)?;
     write_beside(path, &after).map_err(failed)?;
     Ok(token)
 }
 
 /// An entry of the file. Text is quoted as in JSON.
-fn entry(name: &str, role: Role, prefixes: &[String], token: &str) -> String {
+fn entry(NewToken { name, role, prefixes, deny }: NewToken<'_>, token: &str) -> String {
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
     let hash = hexadecimal(&Sha256::digest(token));
-    let prefixes: Vec<String> = prefixes.iter().map(|prefix| quoted(prefix)).collect();
-    let prefixes = match prefixes.as_slice() {
-        [] => String::new(),
-        prefixes => format!("  prefixes: [{}]\n", prefixes.join(", ")),
+    let list = |field: &str, texts: &[String]| {
+        let texts: Vec<String> = texts.iter().map(|text| quoted(text)).collect();
+        if texts.is_empty() {
+            String::new()
+        } else {
+            format!("  {field}: [{}]\n", texts.join(", "))
+        }
     };
+    let (prefixes, deny) = (list("prefixes", prefixes), list("deny", deny));
     let (name, role) = (quoted(name), role.as_str());
-    format!("- name: {name}\n  role: {role}\n  sha256: \"{hash}\"\n{prefixes}")
+    format!("- name: {name}\n  role: {role}\n  sha256: \"{hash}\"\n{prefixes}{deny}")
 }
 
 /// Replaces a file as a whole. Concurrent readers see either the old or the new contents.
@@ -190,8 +208,8 @@ fn copy_owner_and_mode(path: &Path, file: &File) -> io::Result<()> {
     fchown(file, Some(old.uid()), Some(old.gid()))
 }
 
-fn read(path: &Path) -> Result<Vec<Known>, TokenError> {
-    parse(path, &text(path)?)
+fn read(path: &Path, can_deny: CanDeny) -> Result<Vec<Known>, TokenError> {
+    parse(path, &text(path)?, can_deny)
 }
 
 fn text(path: &Path) -> Result<String, TokenError> {
@@ -206,12 +224,12 @@ fn text(path: &Path) -> Result<String, TokenError> {
     Ok(text)
 }
 
-fn parse(path: &Path, text: &str) -> Result<Vec<Known>, TokenError> {
+fn parse(path: &Path, text: &str, can_deny: CanDeny) -> Result<Vec<Known>, TokenError> {
     let refuse = |wrong: String| TokenError::Wrong { path: path.to_owned(), wrong };
     // A file without entries is parsed as null.
     let lines: Option<Vec<Line>> = serde_yaml::from_str(text).map_err(|error| {
         refuse(format!(
-            "{error}; expected a list of entries with name, role, sha256 and optional prefixes, as created with `lally token new`"
+            "{error}; expected a list of entries with name, role, sha256 and optional prefixes and deny, as created with `lally token new`"
         ))
     })?;
     let lines = lines.unwrap_or_default();
@@ -242,6 +260,12 @@ fn parse(path: &Path, text: &str) -> Result<Vec<Known>, TokenError> {
                 Access::to_prefixes(role, prefixes).map_err(|wrong| in_entry(wrong.to_string()))?
             }
         };
+        if let Some(unknown) = line.deny.iter().find(|name| !can_deny(name)) {
+            return Err(in_entry(format!(
+                "cannot deny {unknown:?}; expected a Redis command such as flushall, or a group such as @scripting"
+            )));
+        }
+        let access = access.denying(&line.deny).named(&line.name);
         known.push(Known { hash, access: Arc::new(access) });
     }
     Ok(known)
@@ -267,6 +291,19 @@ fn hexadecimal(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
+    fn can_deny(name: &str) -> bool {
+        name == "flushall"
+    }
+
+    fn create(
+        path: &Path,
+        name: &str,
+        role: Role,
+        prefixes: &[String],
+    ) -> Result<String, TokenError> {
+        super::create(path, NewToken { name, role, prefixes, deny: &[] }, can_deny)
+    }
+
     fn written(text: &str) -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("tokens.yml");
@@ -282,13 +319,13 @@ mod tests {
         let reader = create(&path, "reader", Role::Read, &[]).unwrap();
         let writer = create(&path, "a \"name\": x", Role::Write, &prefixes).unwrap();
         let admin = create(&path, "admin", Role::Admin, &[]).unwrap();
-        let tokens = TokenFile::open(&path).unwrap();
+        let tokens = TokenFile::open(&path, can_deny).unwrap();
         assert_eq!(tokens.count(), 3);
         let access = |token: &str| tokens.access(token.as_bytes()).map(|access| (*access).clone());
-        assert_eq!(access(&reader), Some(Access::to_all_keys(Role::Read)));
-        assert_eq!(access(&admin), Some(Access::to_all_keys(Role::Admin)));
+        assert_eq!(access(&reader), Some(Access::to_all_keys(Role::Read).named("reader")));
+        assert_eq!(access(&admin), Some(Access::to_all_keys(Role::Admin).named("admin")));
         let expected = Access::to_prefixes(Role::Write, prefixes.to_vec()).unwrap();
-        assert_eq!(access(&writer), Some(expected));
+        assert_eq!(access(&writer), Some(expected.named("a \"name\": x")));
         let text = fs::read_to_string(&path).unwrap();
         for token in [&reader, &writer, &admin] {
             assert_eq!(token.len(), PREFIX.len() + 64);
@@ -331,7 +368,7 @@ mod tests {
         // printf secret | sha256sum
         let hash = "2BB80D537B1DA3E38BD30361AA855686BDE0EACD7162FEF6A25FE97BF527A25B";
         let (_dir, path) = written(&format!("- {{name: a, role: write, sha256: {hash}}}"));
-        let tokens = TokenFile::open(&path).unwrap();
+        let tokens = TokenFile::open(&path, can_deny).unwrap();
         assert!(tokens.access(b"secret").is_some());
         assert!(tokens.access(b"Secret").is_none());
     }
@@ -347,6 +384,7 @@ mod tests {
             (format!("- {{name: a, role: read, sha256: 'é{}'}}", &hash[2..]), "64 hexadecimal"),
             (format!("- {{name: a, role: admin, sha256: '{hash}', prefixes: [x]}}"), "admin"),
             (format!("- {{name: a, role: read, sha256: '{hash}', prefixes: []}}"), "empty"),
+            (format!("- {{name: a, role: write, sha256: '{hash}', deny: [flushal]}}"), "flushal"),
             (
                 format!("- {{name: a, role: read, sha256: '{hash}'}}\n").repeat(2),
                 "another entry has the same name",
@@ -359,10 +397,10 @@ mod tests {
             ),
         ] {
             let (_dir, path) = written(&text);
-            let said = TokenFile::open(&path).unwrap_err().to_string();
+            let said = TokenFile::open(&path, can_deny).unwrap_err().to_string();
             assert!(said.contains(says) && said.contains("tokens.yml"), "{text}: {said}");
         }
-        let missing = TokenFile::open(Path::new("/nonexistent/tokens.yml")).unwrap_err();
+        let missing = TokenFile::open(Path::new("/nonexistent/tokens.yml"), can_deny).unwrap_err();
         assert!(missing.to_string().contains("/nonexistent/tokens.yml"));
     }
 
@@ -371,7 +409,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("tokens.yml");
         let old = create(&path, "old", Role::Read, &[]).unwrap();
-        let tokens = Arc::new(TokenFile::open(&path).unwrap());
+        let tokens = Arc::new(TokenFile::open(&path, can_deny).unwrap());
         fs::write(&path, "- {name: old}").unwrap();
         assert!(TokenFile::reread(&tokens).is_err());
         fs::remove_file(&path).unwrap();

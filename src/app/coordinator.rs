@@ -188,11 +188,15 @@ impl ClientApi for Coordinator {
         let quorum = options.quorum.unwrap_or(limits.write_quorum);
         let content = Content::Tombstone;
         let trace = options.trace;
-        if let Some(condition) = options.condition {
+        let may_show = self.hooks.may_show(&key);
+        let mut answer = if let Some(condition) = options.condition {
             let work = Work::Action(key, HomeAction::Write(content, condition));
-            return self.ask_home(work, quorum, deadline, trace).await;
-        }
-        self.write(Write::new(key, content, quorum, deadline, trace), hooks).await
+            self.ask_home(work, quorum, deadline, trace).await?
+        } else {
+            self.write(Write::new(key, content, quorum, deadline, trace), hooks).await?
+        };
+        answer.value.take_if(|_| !may_show);
+        Ok(answer)
     }
 
     async fn list(&self, listing: Listing) -> Result<KeyPage, ClientError> {
@@ -222,7 +226,8 @@ impl ClientApi for Coordinator {
         self.check_scan()?;
         let (view, replica) = (self.members.view(), Arc::clone(&self.replica));
         let process = (view.me().id, view.me().generation);
-        Ok(Box::new(Watcher::new(replica, Arc::clone(&self.lifecycle), process, watch)))
+        let (lifecycle, hooks) = (Arc::clone(&self.lifecycle), Arc::clone(&self.hooks));
+        Ok(Box::new(Watcher::new(replica, lifecycle, hooks, process, watch)))
     }
 
     async fn copies(&self, key: Key, options: RequestOptions) -> Result<Vec<KeyCopy>, ClientError> {

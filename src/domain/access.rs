@@ -1,7 +1,11 @@
 //! Access: what a token allows.
 //!
 //! There are three roles. Each may do what the previous one may. Access for reads and writes can also be
-//! limited to some keys. Who owns a token is not decided here.
+//! limited to some keys and channels, and Redis commands can be denied. Who owns a token is not decided here.
+
+use std::sync::Arc;
+
+use super::without_database;
 
 /// What may be done, the least first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,15 +43,18 @@ pub struct Access {
     role: Role,
     /// Prefixes of the allowed keys. If there are none, all keys are allowed.
     prefixes: Vec<String>,
+    /// Redis commands, or `@` and a group of them, in lower case.
+    denied: Vec<String>,
+    name: Option<Arc<str>>,
 }
 
 impl Access {
     /// Full access. Everybody has it if there are no tokens.
-    pub const EVERYTHING: Self = Self { role: Role::Admin, prefixes: Vec::new() };
+    pub const EVERYTHING: Self = Self::to_all_keys(Role::Admin);
 
     /// All keys, with this role.
     pub const fn to_all_keys(role: Role) -> Self {
-        Self { role, prefixes: Vec::new() }
+        Self { role, prefixes: Vec::new(), denied: Vec::new(), name: None }
     }
 
     /// The keys that begin with one of these prefixes, with this role.
@@ -61,7 +68,34 @@ impl Access {
         if prefixes.is_empty() || prefixes.iter().any(String::is_empty) {
             return Err(InvalidAccess::EmptyPrefix);
         }
-        Ok(Self { role, prefixes })
+        Ok(Self { prefixes, ..Self::to_all_keys(role) })
+    }
+
+    /// The same without these Redis commands. `@` and the name of a group stands for all commands in it.
+    #[must_use]
+    pub fn denying(self, commands: &[String]) -> Self {
+        Self { denied: commands.iter().map(|name| name.to_ascii_lowercase()).collect(), ..self }
+    }
+
+    /// The same for the token with this name.
+    #[must_use]
+    pub fn named(self, name: &str) -> Self {
+        Self { name: Some(name.into()), ..self }
+    }
+
+    /// The name of the token, if there is one.
+    pub fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
+    /// The Redis commands and groups that are denied, in lower case.
+    pub fn denied(&self) -> &[String] {
+        &self.denied
+    }
+
+    /// Whether this Redis command of this group is denied. Both are in lower case.
+    pub fn denies(&self, command: &str, group: &str) -> bool {
+        self.denied.iter().any(|name| name == command || name.strip_prefix('@') == Some(group))
     }
 
     /// The highest role that is allowed.
@@ -79,9 +113,14 @@ impl Access {
         self.role >= role
     }
 
-    /// Whether this key is allowed.
+    /// Whether this key is allowed. A prefix covers its keys in every Redis database.
     pub fn covers(&self, key: impl AsRef<[u8]>) -> bool {
-        let starts = |prefix: &String| key.as_ref().starts_with(prefix.as_bytes());
+        self.covers_name(without_database(key.as_ref()))
+    }
+
+    /// Whether a channel, or a key within its database, may have this name. If so, that holds for all names that begin with it.
+    pub fn covers_name(&self, name: &[u8]) -> bool {
+        let starts = |prefix: &String| name.starts_with(prefix.as_bytes());
         self.prefixes.is_empty() || self.prefixes.iter().any(starts)
     }
 }
@@ -127,12 +166,21 @@ mod tests {
             ("é1", true),
             ("e", false),
             ("a", true),
+            ("\0db1\0user:1", true),
+            ("\0db1\0other", false),
         ] {
             assert_eq!(access.covers(key), reached, "{key}");
         }
         for role in Role::ALL {
             assert!(Access::to_all_keys(role).covers("any"));
         }
+    }
+
+    #[test]
+    fn a_command_is_denied_by_its_name_or_its_group() {
+        let access = Access::EVERYTHING.denying(&["FlushAll".into(), "@scripting".into()]);
+        assert!(access.denies("flushall", "server") && access.denies("eval", "scripting"));
+        assert!(!access.denies("flushdb", "server") && !access.denies("scripting", "flushall"));
     }
 
     #[test]

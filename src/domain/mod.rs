@@ -2,7 +2,7 @@
 //!
 //! Everything here is a plain value: no async, no I/O, no clock, no randomness, no serialization. Decisions
 //! that depend on order, counts or time are made here and tested exhaustively. The layers above only carry
-//! them out. The domain uses nothing from outside but `thiserror`, `triomphe` and a stable hash.
+//! them out. The domain uses nothing from outside but `thiserror`, `triomphe`, `wildmatch` and a stable hash.
 
 mod access;
 mod change_ring;
@@ -13,6 +13,7 @@ mod cluster_relation;
 mod compaction;
 mod completeness;
 mod confirmation;
+mod database;
 mod digest;
 mod entry;
 mod expiry_queue;
@@ -24,12 +25,14 @@ mod hints;
 mod home;
 mod horizon;
 mod key;
+mod key_filter;
 mod key_state;
 mod listing;
 mod log_rate_limiter;
 mod member_slice;
 mod members;
 mod memory;
+mod policy;
 mod quorum;
 mod read_quorum;
 mod recount;
@@ -55,6 +58,7 @@ pub use cluster_relation::ClusterRelation;
 pub use compaction::LogSizes;
 pub use completeness::Completeness;
 pub use confirmation::Confirmation;
+pub use database::{DATABASES, database_prefix, without_database};
 pub use digest::{
     BUCKETS, Bucket, BucketSet, Digest, DigestLevel, Fingerprint, GROUP_BUCKETS, GROUPS, Group,
     KeyHash,
@@ -67,6 +71,7 @@ pub use hints::HintQueue;
 pub use home::{home_nodes, time_left};
 pub use horizon::{Evidence, LATE_NS, MatchingComparison, Proposal, counted, is_proposer};
 pub use key::{InvalidKey, Key, MAX_KEY_BYTES, MAX_MEMBER_BYTES, MAX_STORED_KEY_BYTES, ShareId};
+pub use key_filter::KeyFilter;
 pub use key_state::{KeyChange, KeyState};
 pub use listing::{Cursor, InvalidCursor, KeyPage};
 pub use log_rate_limiter::LogRateLimiter;
@@ -75,6 +80,7 @@ pub use members::{
     FORGOTTEN_AHEAD, Liveness, Member, MemberState, MemberView, Phase, RecordChange,
 };
 pub use memory::{MemoryFull, MemoryLimit};
+pub use policy::{OpKind, Policy, PolicyRule};
 pub use quorum::{InvalidQuorum, Progress, QuorumSpec, Required};
 pub use read_quorum::ReadQuorum;
 pub use recount::Recount;

@@ -1,13 +1,14 @@
 //! Calls that depend on what other clients wrote a moment ago. The home node of the data carries them out, one after the
 //! other.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::domain::{Content, Entry, Key, KeyState, KeyedEntry, NodeId, QuorumSpec, Timestamp};
 
-use super::{Answer, ExpiryCondition};
+use super::{Answer, CallerHooks, ExpiryCondition};
 
 /// A call that one node carries out for all (see [`home_nodes`](crate::domain::home_nodes)).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,8 +44,8 @@ pub enum HomeAction {
     /// Changes how long a key lives, if it exists and the condition is met. `None` means for ever.
     Expire(Option<Duration>, ExpiryCondition),
     /// Runs a [program](super::Program), given as bytes. The other node has seen
-    /// these entries of the keys that the program names.
-    Run(Bytes, Vec<(Key, SeenEntries)>),
+    /// these entries of the keys that the program names, and has these hooks.
+    Run(Bytes, Vec<(Key, SeenEntries)>, Arc<CallerHooks>),
     /// Hands a message to the subscribers of the node (see [`Programs::deliver`](super::Programs::deliver)). The answer
     /// has their number as the value. Any node can do this, not only the home node.
     Deliver(Bytes),
@@ -108,6 +109,17 @@ pub struct HomeAnswer {
     pub reply: Bytes,
     /// What was written. The node that the client has called merges it in, so that the client reads it there.
     pub written: Vec<KeyedEntry>,
+    /// What a program means for the hooks of that node.
+    pub for_hooks: HookReport,
+}
+
+/// What the home node has to tell the [hooks of the calling node](CallerHooks).
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct HookReport {
+    /// The keys that were read, and whether each existed. Empty unless a hook watches reads.
+    pub reads: Vec<(Key, bool)>,
+    /// The name of the hook that has refused the program, and its reason. Then nothing was done.
+    pub veto: Option<(String, String)>,
 }
 
 impl HomeAnswer {
@@ -117,7 +129,8 @@ impl HomeAnswer {
         const FRAMING_BYTES: usize = 64;
         let value = self.answer.value.as_ref().map_or(0, |value| value.as_bytes().len());
         let written = self.written.iter().map(|write| write.payload_bytes() + FRAMING_BYTES);
-        self.reply.len() + value + written.sum::<usize>()
+        let reads = self.for_hooks.reads.iter().map(|(key, _)| key.stored().len() + FRAMING_BYTES);
+        self.reply.len() + value + written.chain(reads).sum::<usize>()
     }
 }
 

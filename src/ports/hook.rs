@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::domain::{Key, Timestamp, Value, Version};
+pub use crate::domain::OpKind;
+use crate::domain::{Key, Policy, Timestamp, Value, Version};
 
 /// Sees operations, and may refuse those of clients. `docs/hooks.md` is the reference for users.
 ///
@@ -28,7 +29,17 @@ pub trait Hook: Send + Sync + 'static {
         false
     }
 
+    /// Rules that refuse operations. Unlike code, they go with a Redis command to the node that executes it, and
+    /// refuse just that command. Asked once, when the node is assembled.
+    fn policy(&self) -> Policy {
+        Policy::default()
+    }
+
     /// Called before an operation that a client asked this node for.
+    ///
+    /// Only its execution shows what a Redis command reads and writes. So this is called after it has run and
+    /// before it takes effect, on the node that executes it. That node must have a hook of the same name, or the
+    /// command is refused.
     ///
     /// # Errors
     /// A [`Veto`] refuses the operation. Nothing is done, and the client gets the reason.
@@ -69,6 +80,17 @@ pub trait Hook: Send + Sync + 'static {
     }
 }
 
+/// The hooks of the node that a client has called, as the node that executes a program needs to know them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct CallerHooks {
+    /// The rules of all hooks.
+    pub policy: Policy,
+    /// The names of the hooks that [may veto](Hook::may_veto).
+    pub vetoers: Vec<String>,
+    /// Whether a hook wants to be told which keys were read.
+    pub watches_reads: bool,
+}
+
 /// What a hook that delivers changes has done with them since the node started.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeliveryStats {
@@ -107,37 +129,6 @@ pub struct Operation {
     pub expires: Option<Timestamp>,
     /// The version written. Not known yet in `before`, and never set for reads.
     pub version: Option<Version>,
-}
-
-/// Kinds of operations.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum OpKind {
-    /// A read by a client.
-    Get,
-    /// A write of a value.
-    Add,
-    /// A removal.
-    Remove,
-    /// A change of the expiry of a key.
-    Expire,
-    /// An addition to a number.
-    Increment,
-}
-
-impl OpKind {
-    /// All of them.
-    pub const ALL: [Self; 5] = [Self::Get, Self::Add, Self::Remove, Self::Expire, Self::Increment];
-
-    /// In lower case: `get`, `add`, `remove`, `expire`, `increment`.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Get => "get",
-            Self::Add => "add",
-            Self::Remove => "remove",
-            Self::Expire => "expire",
-            Self::Increment => "increment",
-        }
-    }
 }
 
 /// How an operation came to this node.

@@ -35,8 +35,10 @@ pub use client::{
 };
 pub use clock::Clock;
 pub use detector::{FailureDetector, LivenessChange};
-pub use home::{HomeAction, HomeAnswer, HomeCall, Refusal, SeenEntries, WriteCondition};
-pub use hook::{DeliveryStats, Effect, Hook, OpKind, Operation, Origin, Veto};
+pub use home::{
+    HomeAction, HomeAnswer, HomeCall, HookReport, Refusal, SeenEntries, WriteCondition,
+};
+pub use hook::{CallerHooks, DeliveryStats, Effect, Hook, OpKind, Operation, Origin, Veto};
 pub use log::{
     BackupStream, Compacted, LogError, LogRecord, LogStats, OpLog, ReplayVisitor, Replayed,
     SnapshotEntries, SnapshotSource, SyncTimes,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::domain::{Found, Key, KeyPage, KeyType, MemberSlice, Timestamp, Value};
+use crate::domain::{Found, Key, KeyPage, KeyType, MemberSlice, OpKind, Timestamp, Value};
 
 use super::{ClientError, Listing, Verdict, WaitTimes};
 
@@ -49,6 +49,22 @@ pub trait Transaction {
 
     /// The time at which all of it happens.
     fn now(&self) -> Timestamp;
+
+    /// Whether any hook cares. If not, a program need not [declare](Self::declare) anything.
+    fn has_hooks(&self) -> bool;
+
+    /// Declares an operation that hooks cannot tell from what is written. A program must declare a [`OpKind::Get`] for each
+    /// key whose content it returns or copies, but not for one that it only looks at in order to write it.
+    ///
+    /// # Errors
+    /// [`ClientError::Vetoed`]. Then the program must not do it.
+    fn declare(&mut self, kind: OpKind, key: &Key) -> Result<(), ClientError>;
+
+    /// Whether the policy allows what was written since the last call of this.
+    ///
+    /// # Errors
+    /// [`ClientError::Vetoed`]. Then the program must undo these writes. If it never asks, it is refused as a whole.
+    fn check_writes(&mut self) -> Result<(), ClientError>;
 
     /// The value of a key or a member, if it lives.
     fn get(&mut self, cell: &Key) -> Option<Found>;

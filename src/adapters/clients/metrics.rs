@@ -10,6 +10,7 @@ use crate::ports::OpKind;
 
 use super::connections::Connections;
 use super::errors::Code;
+use super::reply_budget::ReplyBudget;
 use super::slow_log::SlowLog;
 
 /// Upper limits of the latency buckets, from a read in memory to the longest timeout.
@@ -147,6 +148,7 @@ pub(crate) struct Metrics {
     pub(crate) bodies_awaited: AtomicUsize,
     /// Bytes of bodies that did not arrive together with their headers, until their requests are answered.
     pub(crate) pending_bytes: AtomicUsize,
+    pub(crate) reply_budget: ReplyBudget,
     pub(crate) connections: Connections,
     pub(crate) slow_log: SlowLog,
 }

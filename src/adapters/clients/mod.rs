@@ -17,5 +17,6 @@ pub(crate) mod errors;
 pub(crate) mod metrics;
 pub(crate) mod options;
 pub(crate) mod outgoing;
+pub(crate) mod reply_budget;
 pub(crate) mod shutdown;
 pub(crate) mod slow_log;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::connections::Connections;
 use super::metrics::Metrics;
+use super::reply_budget::ReplyBudget;
 use super::shutdown::Shutdown;
 
 /// Limits for clients, whatever their protocol. Those for bodies, headers and the console concern HTTP only.
@@ -24,6 +25,9 @@ pub struct ClientOptions {
     /// A request that would exceed it gets 503. It must be at least `max_body_bytes`, or the longest bodies are never
     /// accepted.
     pub max_pending_bytes: usize,
+    /// Maximum size of all replies of more than 64 KiB that wait to be sent, in bytes. A read that would exceed it is
+    /// refused.
+    pub max_reply_memory: usize,
     /// Maximum number of open connections. Further ones are closed at once.
     pub max_connections: usize,
     /// Maximum number of headers per request.
@@ -59,6 +63,7 @@ impl Default for ClientOptions {
             max_body_bytes: 7 * 1_024 * 1_024,
             max_in_flight: 1_024,
             max_pending_bytes: 256 * 1_024 * 1_024,
+            max_reply_memory: 256 * 1_024 * 1_024,
             max_connections: 4_096,
             max_headers: 64,
             max_header_bytes: 16 * 1_024,
@@ -87,6 +92,7 @@ struct Live {
     max_body_bytes: AtomicUsize,
     max_in_flight: AtomicUsize,
     max_pending_bytes: AtomicUsize,
+    reply_budget: ReplyBudget,
     max_connections: AtomicUsize,
     body_read_timeout_ms: AtomicU64,
 }
@@ -99,6 +105,7 @@ impl From<ClientOptions> for LiveOptions {
             max_body_bytes: AtomicUsize::default(),
             max_in_flight: AtomicUsize::default(),
             max_pending_bytes: AtomicUsize::default(),
+            reply_budget: ReplyBudget::default(),
             max_connections: AtomicUsize::default(),
             body_read_timeout_ms: AtomicU64::default(),
         }));
@@ -108,14 +115,15 @@ impl From<ClientOptions> for LiveOptions {
 }
 
 impl LiveOptions {
-    /// Changes `max_body_bytes`, `max_in_flight`, `max_pending_bytes`, `max_connections` and `body_read_timeout`
-    /// (rounded down to milliseconds) for new requests and connections. Existing ones continue, even if they exceed
-    /// the new limits.
+    /// Changes `max_body_bytes`, `max_in_flight`, `max_pending_bytes`, `max_reply_memory`, `max_connections` and
+    /// `body_read_timeout` (rounded down to milliseconds) for new requests and connections. Existing ones continue, even
+    /// if they exceed the new limits.
     pub fn change(&self, to: &ClientOptions) {
         let timeout_ms = u64::try_from(to.body_read_timeout.as_millis()).unwrap_or(u64::MAX);
         self.0.max_body_bytes.store(to.max_body_bytes, Ordering::Relaxed);
         self.0.max_in_flight.store(to.max_in_flight, Ordering::Relaxed);
         self.0.max_pending_bytes.store(to.max_pending_bytes, Ordering::Relaxed);
+        self.0.reply_budget.set_max(to.max_reply_memory);
         self.0.max_connections.store(to.max_connections, Ordering::Relaxed);
         self.0.body_read_timeout_ms.store(timeout_ms, Ordering::Relaxed);
     }
@@ -125,7 +133,11 @@ impl LiveOptions {
         let begin = || {
             let open = shutdown.connections.clone();
             let connections = Connections { open, ..Connections::default() };
-            Arc::new(Metrics { connections, ..Metrics::default() })
+            Arc::new(Metrics {
+                connections,
+                reply_budget: self.reply_budget().clone(),
+                ..Metrics::default()
+            })
         };
         Arc::clone(self.0.metrics.get_or_init(begin))
     }
@@ -144,6 +156,10 @@ impl LiveOptions {
 
     pub(crate) fn max_pending_bytes(&self) -> usize {
         self.0.max_pending_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn reply_budget(&self) -> &ReplyBudget {
+        &self.0.reply_budget
     }
 
     pub(crate) fn max_connections(&self) -> usize {

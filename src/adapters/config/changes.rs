@@ -14,7 +14,7 @@ use super::value_parsers;
 
 /// The keys that take effect when the configuration is reloaded. Timeouts that are not listed belong to the HTTP
 /// server, which is set up only once.
-const LIVE: [&str; 11] = [
+const LIVE: [&str; 12] = [
     "log_level",
     "read_quorum",
     "write_quorum",
@@ -24,6 +24,7 @@ const LIVE: [&str; 11] = [
     "max_memory",
     "max_in_flight",
     "max_pending_bytes",
+    "max_reply_memory",
     "max_connections",
     "body_read_timeout",
 ];
@@ -147,8 +148,12 @@ mod tests {
         let to = ["--max-memory=1GiB", "--fsync=always", "--log-level=debug", "--grpc-port=1"];
         let changes = changes(&["--read-quorum=2", "--max-memory=2GiB"], &to);
         let live: Vec<_> = changes.live.iter().map(ToString::to_string).collect();
-        let expected =
-            ["read_quorum: 2 -> 1", "log_level: info -> debug", "max_memory: 2GiB -> 1GiB"];
+        let expected = [
+            "read_quorum: 2 -> 1",
+            "log_level: info -> debug",
+            "max_memory: 2GiB -> 1GiB",
+            "max_reply_memory: 536870912 -> 268435456",
+        ];
         assert_eq!(live, expected);
         assert_eq!(changes.need_restart, ["grpc_port", "fsync"]);
     }

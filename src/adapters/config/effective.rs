@@ -190,6 +190,7 @@ fn without_secrets(mut value: Json) -> Json {
 fn derived(config: &Config, key: &KeySpec) -> Json {
     match key.name {
         "max_body_bytes" => config.max_body_bytes.into(),
+        "max_reply_memory" => config.limits.max_reply_memory.into(),
         "max_memory" => config.max_memory.into(),
         "worker_threads" => config.worker_threads.get().into(),
         "redis_port" => match config.redis_port {

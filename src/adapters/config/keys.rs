@@ -67,7 +67,7 @@ macro_rules! key {
 
 /// Every key, in the order of the help.
 #[rustfmt::skip]
-pub(super) const KEYS: [KeySpec; 53] = [
+pub(super) const KEYS: [KeySpec; 54] = [
     key!("fresh", "fresh", Switch, "BOOL", Some("false"),
         "Start with an empty log; the old one is moved aside, never deleted",
         "true or false"),
@@ -199,6 +199,9 @@ pub(super) const KEYS: [KeySpec; 53] = [
         "true or false"),
     key!("max_pending_bytes", "max-pending-bytes", Number, "SIZE", Some("256MiB"),
         "Maximum memory for request bodies that are still arriving; above it, requests get 503",
+        "a size from 1MiB to 64GiB: bytes, or a whole number with KiB, MiB or GiB"),
+    key!("max_reply_memory", "max-reply-memory", Number, "SIZE", None,
+        "Maximum memory for long replies that wait to be sent; above it, reads with such replies are refused [default: a quarter of max_memory, at least 128MiB]",
         "a size from 1MiB to 64GiB: bytes, or a whole number with KiB, MiB or GiB"),
     key!("max_headers", "max-headers", Number, "N", Some("64"),
         "Maximum number of headers of an HTTP request",

@@ -9,6 +9,9 @@ const KIB: u64 = 1_024;
 const MIB: u64 = 1_024 * KIB;
 const GIB: u64 = 1_024 * MIB;
 
+/// The least default of `max_reply_memory`. It holds the longest value with every byte escaped.
+const MIN_REPLY_MEMORY: u64 = 128 * MIB;
+
 /// The range of all timeouts, in milliseconds.
 const MIN_TIMEOUT_MS: u64 = 10;
 const MAX_TIMEOUT_MS: u64 = 3_600_000;
@@ -18,6 +21,8 @@ const MAX_TIMEOUT_MS: u64 = 3_600_000;
 pub struct Limits {
     /// Bytes of request bodies that did not arrive together with their headers.
     pub max_pending_bytes: usize,
+    /// Bytes of long replies that wait to be sent.
+    pub max_reply_memory: usize,
     /// The number of headers in a request.
     pub max_headers: usize,
     /// Bytes of all headers of a request.
@@ -37,11 +42,15 @@ pub struct Limits {
 }
 
 impl Limits {
-    pub(super) fn read(from: &Reader<'_>) -> Result<Self, Mistake> {
+    pub(super) fn read(from: &Reader<'_>, max_memory: Option<u64>) -> Result<Self, Mistake> {
+        let for_replies = (max_memory.unwrap_or_default() / 4).clamp(MIN_REPLY_MEMORY, 64 * GIB);
         let timeout = |key| from.required(key, |v| duration(v, MIN_TIMEOUT_MS, MAX_TIMEOUT_MS));
         let many = |key, min, max| from.required(key, |v| count(v, min, max));
         Ok(Self {
             max_pending_bytes: from.required("max_pending_bytes", |v| size(v, MIB, 64 * GIB))?,
+            max_reply_memory: from
+                .optional("max_reply_memory", |v| size(v, MIB, 64 * GIB))?
+                .unwrap_or(usize::try_from(for_replies).unwrap_or(usize::MAX)),
             max_headers: many("max_headers", 8, 1_024)?,
             // The HTTP library needs at least 8 KiB.
             max_header_bytes: from.required("max_header_bytes", |v| size(v, 8 * KIB, MIB))?,

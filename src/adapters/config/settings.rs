@@ -136,6 +136,11 @@ impl Config {
         let max_body_bytes = from.optional("max_body_bytes", |v| size(v, KIB, MAX_BODY_BYTES))?;
         // An escaped character such as `\u0001` takes six bytes. The seventh is for the rest of the body.
         let default_body_bytes = MIN_DEFAULT_BODY_BYTES.max(7 * max_value_bytes);
+        let max_memory = from
+            .optional("max_memory", |v| {
+                value_parsers::in_range(value_parsers::size(v)?, MIB, u64::MAX, v)
+            })?
+            .or_else(default_max_memory);
         Ok(Self {
             config_file,
             fresh: from.required("fresh", value_parsers::switch)?,
@@ -160,11 +165,7 @@ impl Config {
                 .map(|threshold| Some(threshold).filter(|threshold| !threshold.is_zero()))?,
             max_value_bytes,
             max_body_bytes: max_body_bytes.unwrap_or(default_body_bytes),
-            max_memory: from
-                .optional("max_memory", |v| {
-                    value_parsers::in_range(value_parsers::size(v)?, MIB, u64::MAX, v)
-                })?
-                .or_else(default_max_memory),
+            max_memory,
             max_clock_drift: from.required("max_clock_drift", |v| duration(v, 1, 3_600_000))?,
             hooks: from.optional("hooks", hooks)?.unwrap_or_default(),
             policy: from.optional("policy", hook_sections::policy)?.unwrap_or_default(),
@@ -192,7 +193,7 @@ impl Config {
             )?,
             console: from.required("console", value_parsers::switch)?,
             insecure: from.required("insecure", value_parsers::switch)?,
-            limits: Limits::read(&from)?,
+            limits: Limits::read(&from, max_memory)?,
         })
     }
 

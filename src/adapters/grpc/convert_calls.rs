@@ -1,12 +1,15 @@
 //! Converts calls for the home node, and their answers.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::domain::{Content, Entry, NodeId, QuorumSpec, Timestamp, Version};
+use crate::domain::{
+    Content, Entry, KeyFilter, NodeId, OpKind, Policy, PolicyRule, QuorumSpec, Timestamp, Version,
+};
 use crate::ports::{
-    Answer, ExpiryCondition, HomeAction, HomeAnswer, HomeCall, PeerError, Refusal, SeenEntries,
-    Verdict, WaitTimes, WriteCondition,
+    Answer, CallerHooks, ExpiryCondition, HomeAction, HomeAnswer, HomeCall, HookReport, PeerError,
+    Refusal, SeenEntries, Verdict, WaitTimes, WriteCondition,
 };
 
 use super::convert::{
@@ -42,15 +45,20 @@ pub(super) fn call_to_wire(call: &HomeCall) -> wire::Call {
             ttl_ms: ttl.map(milliseconds),
             condition: number(CONDITIONS.iter().position(|known| known == condition)),
         }),
-        HomeAction::Run(commands, seen) => {
+        HomeAction::Run(commands, seen, hooks) => {
             let seen = seen.iter().map(|(key, seen)| wire::Seen {
                 key: stored(key),
                 own: seen.own.as_nanos(),
                 lifetime: seen.lifetime.as_nanos(),
                 shares: seen.others.as_nanos(),
             });
-            let program = wire::Program { commands: commands.clone(), seen: seen.collect() };
-            wire::call::Action::Program(program)
+            wire::call::Action::Program(wire::Program {
+                commands: commands.clone(),
+                seen: seen.collect(),
+                policy: hooks.policy.rules.iter().map(rule_to_wire).collect(),
+                vetoers: hooks.vetoers.clone(),
+                watches_reads: hooks.watches_reads,
+            })
         }
         HomeAction::Deliver(message) => wire::call::Action::Deliver(message.clone()),
     };
@@ -97,7 +105,13 @@ pub(super) fn call_from_wire(call: wire::Call) -> Result<HomeCall, Malformed> {
                 };
                 Ok::<_, Malformed>((key_from_wire(&seen.key)?, entries))
             });
-            HomeAction::Run(program.commands, seen.collect::<Result<_, _>>()?)
+            let rules = program.policy.into_iter().map(rule_from_wire);
+            let hooks = CallerHooks {
+                policy: Policy { rules: rules.collect::<Result<_, _>>()? },
+                vetoers: program.vetoers,
+                watches_reads: program.watches_reads,
+            };
+            HomeAction::Run(program.commands, seen.collect::<Result<_, _>>()?, Arc::new(hooks))
         }
         wire::call::Action::Deliver(message) => HomeAction::Deliver(message),
     };
@@ -122,14 +136,24 @@ pub(super) fn call_from_wire(call: wire::Call) -> Result<HomeCall, Malformed> {
 }
 
 pub(super) fn answer_to_wire(answer: Result<HomeAnswer, Refusal>) -> wire::Called {
-    let HomeAnswer { answer, reply, written } = match answer {
+    let HomeAnswer { answer, reply, written, for_hooks } = match answer {
         Ok(answer) => answer,
         Err(refusal) => {
             let place = Refusal::ALL.iter().position(|known| *known == refusal);
             return wire::Called { refused: number(place) + 1, ..wire::Called::default() };
         }
     };
+    let read = |wanted: bool| {
+        let keys = for_hooks.reads.iter().filter(|(_, is_found)| *is_found == wanted);
+        keys.map(|(key, _)| stored(key)).collect()
+    };
+    let (read_found, read_missing) = (read(true), read(false));
+    let (vetoed_by, veto_reason) = for_hooks.veto.unzip();
     wire::Called {
+        read_found,
+        read_missing,
+        vetoed_by,
+        veto_reason: veto_reason.unwrap_or_default(),
         refused: 0,
         met: answer.verdict == Verdict::Success,
         required: answer.required,
@@ -166,7 +190,36 @@ pub(super) fn answer_from_wire(
         achieved: called.achieved,
         wait_times: WaitTimes::default(),
     };
-    Ok(Ok(HomeAnswer { answer, reply: called.reply, written }))
+    let found = called.read_found.iter().map(|key| (key, true));
+    let reads = found.chain(called.read_missing.iter().map(|key| (key, false)));
+    let reads = reads.map(|(key, is_found)| key_from_wire(key).map(|key| (key, is_found)));
+    let for_hooks = HookReport {
+        reads: reads.collect::<Result<_, _>>()?,
+        veto: called.vetoed_by.map(|hook| (hook, called.veto_reason)),
+    };
+    Ok(Ok(HomeAnswer { answer, reply: called.reply, written, for_hooks }))
+}
+
+fn rule_to_wire(rule: &PolicyRule) -> wire::PolicyRule {
+    let [keys, except_keys] = rule.keys.patterns();
+    wire::PolicyRule {
+        refuse: rule.operations.iter().map(|kind| kind.as_str().to_owned()).collect(),
+        keys,
+        except_keys,
+        value_over: rule.value_over.map(|bytes| bytes as u64),
+        reason: rule.reason.clone(),
+    }
+}
+
+fn rule_from_wire(rule: wire::PolicyRule) -> Result<PolicyRule, Malformed> {
+    let named = |name: &String| OpKind::ALL.into_iter().find(|kind| kind.as_str() == name);
+    let operations = rule.refuse.iter().map(named).collect::<Option<_>>();
+    Ok(PolicyRule {
+        operations: operations.ok_or("a rule for an unknown operation")?,
+        keys: KeyFilter::new(&rule.keys, &rule.except_keys),
+        value_over: rule.value_over.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX)),
+        reason: rule.reason,
+    })
 }
 
 /// An entry without a version.
@@ -204,6 +257,18 @@ mod tests {
             HomeAction::Run(
                 "commands".into(),
                 vec![(key.clone(), SeenEntries { own: at(1), ..SeenEntries::default() })],
+                Arc::new(CallerHooks {
+                    policy: Policy {
+                        rules: vec![PolicyRule {
+                            operations: OpKind::ALL.into(),
+                            keys: KeyFilter::new(&["a*".into(), "?".into()], &["ab".into()]),
+                            value_over: Some(0),
+                            reason: Some(String::new()),
+                        }],
+                    },
+                    vetoers: vec!["custom".into()],
+                    watches_reads: true,
+                }),
             ),
             HomeAction::Deliver("message".into()),
         ];
@@ -238,7 +303,14 @@ mod tests {
         let done = [(answer, "", written), (nothing, "reply", vec![])];
         let done = done.map(|(answer, reply, written)| {
             let reply = bytes::Bytes::from_static(reply.as_bytes());
-            HomeAnswer { answer, reply, written }
+            let reads = [("a", true), ("b", false)].map(|(k, found)| (Key::new(k).unwrap(), found));
+            let veto = written.is_empty().then(|| ("custom".to_owned(), "no".to_owned()));
+            HomeAnswer {
+                answer,
+                reply,
+                written,
+                for_hooks: HookReport { reads: reads.into(), veto },
+            }
         });
         for answer in refused.chain(done.map(Ok)) {
             let wire = wire::reply::Kind::Called(answer_to_wire(answer.clone()).into());

@@ -3,11 +3,9 @@
 //! `docs/hooks.md` is the reference for users.
 
 mod audit;
-mod key_filter;
 mod policy;
 mod webhook;
 
 pub use audit::{AuditHook, NAMES, known};
-pub use key_filter::KeyFilter;
-pub use policy::{PolicyHook, PolicyRule};
+pub use policy::PolicyHook;
 pub use webhook::{OutboxError, Secret, WebhookHook, WebhookOptions};

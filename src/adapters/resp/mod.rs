@@ -13,5 +13,6 @@ pub(crate) mod protocol;
 pub(crate) mod scripts;
 pub(crate) mod server;
 
+pub use commands::permissions::can_deny;
 pub use server::server::{RedisSecurity, serve, serve_stream};
 pub use server::shared::RedisPrograms;

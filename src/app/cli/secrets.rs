@@ -8,9 +8,10 @@ use clap::{Subcommand, value_parser};
 
 use crate::adapters::clock::SystemClock;
 use crate::adapters::config::{ConfigInputs, Flags};
+use crate::adapters::resp;
 use crate::adapters::tls;
 use crate::adapters::tls::{Subject, TlsError};
-use crate::adapters::tokens;
+use crate::adapters::tokens::{self, NewToken};
 use crate::app::daemon::errors::RunError;
 use crate::domain::Role;
 use crate::ports::Clock;
@@ -28,6 +29,7 @@ when it starts with --tokens FILE, and again on SIGHUP. Each role includes the o
 
 Examples:
   lally token new shop --role write --prefix cart: --prefix order: --file tokens.yml
+  lally token new cache --role write --deny flushall --deny flushdb --file tokens.yml
   lally token new ops --role admin --file tokens.yml > ops.token
 
 Exit codes: 0 created; 1 failed; 2 usage.
@@ -39,9 +41,12 @@ See also: docs/security.md")]
         /// Role of the token: read, write or admin.
         #[arg(long, value_parser = role)]
         role: Role,
-        /// Restrict the token to keys with this prefix; can be repeated [default: all keys]
+        /// Restrict the token to keys and channels with this prefix; can be repeated [default: all keys]
         #[arg(long = "prefix", value_name = "TEXT")]
         prefixes: Vec<String>,
+        /// Deny a Redis command such as flushall, or a group such as @scripting; can be repeated.
+        #[arg(long, value_name = "COMMAND")]
+        deny: Vec<String>,
         /// The token file; created if it is missing.
         #[arg(long, value_name = "PATH")]
         file: PathBuf,
@@ -113,8 +118,9 @@ pub(crate) fn new_token(
     command: &TokenCommand,
     out: &mut (dyn Write + Send),
 ) -> Result<(), CommandError> {
-    let TokenCommand::New { name, role, prefixes, file } = command;
-    let token = tokens::create(file, name, *role, prefixes)
+    let TokenCommand::New { name, role, prefixes, deny, file } = command;
+    let new = NewToken { name, role: *role, prefixes, deny };
+    let token = tokens::create(file, new, resp::can_deny)
         .map_err(|error| RunError::Command(error.to_string()))?;
     writeln!(out, "{token}")?;
     let file = file.display();

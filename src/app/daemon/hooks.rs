@@ -8,10 +8,9 @@ use tokio_rustls::rustls::ClientConfig;
 use crate::adapters::clock::SystemClock;
 use crate::adapters::config::{Config, PolicyRuleConfig, WebhookConfig};
 use crate::adapters::hooks;
-use crate::adapters::hooks::{
-    KeyFilter, OutboxError, PolicyHook, PolicyRule, Secret, WebhookHook, WebhookOptions,
-};
+use crate::adapters::hooks::{OutboxError, PolicyHook, Secret, WebhookHook, WebhookOptions};
 use crate::adapters::tls;
+use crate::domain::{KeyFilter, Policy, PolicyRule};
 use crate::ports::Hook;
 
 use super::errors::RunError;
@@ -33,7 +32,8 @@ impl HookPlan {
         let mut ready: Vec<Arc<dyn Hook>> = Vec::new();
         let mut mistakes = Vec::new();
         if !config.policy.is_empty() {
-            ready.push(Arc::new(PolicyHook::new(config.policy.iter().map(rule).collect())));
+            let rules = config.policy.iter().map(rule).collect();
+            ready.push(Arc::new(PolicyHook(Policy { rules })));
         }
         for name in &config.hooks {
             match hooks::known(name) {

@@ -54,6 +54,7 @@ pub(crate) fn http_options(config: &Config) -> ClientOptions {
         keep_alive_timeout: config.keep_alive_timeout,
         body_read_timeout: config.body_read_timeout,
         max_pending_bytes: config.limits.max_pending_bytes,
+        max_reply_memory: config.limits.max_reply_memory,
         max_headers: config.limits.max_headers,
         max_header_bytes: config.limits.max_header_bytes,
         write_timeout: config.limits.write_timeout,

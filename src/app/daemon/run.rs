@@ -240,11 +240,11 @@ impl Running {
         let telemetry = Telemetry::begin(id);
         let clients = telemetry.of_clients(node.client_api());
         if let Some((listener, bound)) = addresses.redis {
-            let (programs, shutdown) = (RedisPrograms::default(), http_shutdown.clone());
+            let (programs, shutdown) = (RedisPrograms::new(&options), http_shutdown.clone());
             node.run_programs_of(Arc::new(programs.clone()));
-            let services = (Arc::clone(&clients), programs);
+            let api = Arc::clone(&clients);
             let security = credentials.redis_security();
-            let serving = resp::serve(listener, services, options.clone(), security, shutdown);
+            let serving = resp::serve(listener, api, programs, options.clone(), security, shutdown);
             servers.spawn(report("Redis server", serving, failed.clone()));
             tracing::info!(addr = %bound, "Redis listening");
         }

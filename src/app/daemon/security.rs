@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::adapters::config::Config;
 use crate::adapters::grpc::Upgrade;
 use crate::adapters::http::{Guard, HttpSecurity, Origins};
-use crate::adapters::resp::RedisSecurity;
+use crate::adapters::resp::{self, RedisSecurity};
 use crate::adapters::tls::{HttpTls, PeerTls, PeerTlsFiles, TlsError, TlsErrors};
 use crate::adapters::tokens::{TokenError, TokenFile};
 use crate::ports::Authenticator;
@@ -35,7 +35,9 @@ impl Credentials {
         let security = &config.security;
         let mut mistakes = Vec::new();
         let tokens = security.tokens.as_ref().and_then(|path| {
-            TokenFile::open(path).map_err(|error| mistakes.push(of_tokens(&error))).ok()
+            TokenFile::open(path, resp::can_deny)
+                .map_err(|error| mistakes.push(of_tokens(&error)))
+                .ok()
         });
         let http = security.http_tls.as_ref().and_then(|files| {
             let named = [("http_tls_cert", &files.cert), ("http_tls_key", &files.key)];

@@ -9,8 +9,10 @@ use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::domain::{Key, KeyedEntry, Part, Timestamp, Value};
-use crate::ports::{ClientError, DeliveryStats, Effect, Hook, OpKind, Operation, Origin};
+use crate::domain::{Key, KeyedEntry, Part, Policy, Timestamp, Value};
+use crate::ports::{
+    CallerHooks, ClientError, DeliveryStats, Effect, Hook, OpKind, Operation, Origin,
+};
 
 use super::queue::{HookCounts, HookQueue};
 
@@ -31,6 +33,8 @@ pub(crate) struct HookChain {
     places: Arc<Semaphore>,
     counts: Arc<HookCounts>,
     hooks: Vec<Arc<dyn Hook>>,
+    /// What applies to the clients of this node.
+    own: Arc<CallerHooks>,
 }
 
 impl HookChain {
@@ -39,11 +43,33 @@ impl HookChain {
     pub(crate) fn start(hooks: Vec<Arc<dyn Hook>>) -> Self {
         let counts = Arc::new(HookCounts::default());
         let may_veto = hooks.iter().filter(|hook| hook.may_veto()).cloned();
+        let names = may_veto.clone().map(|hook| hook.name().to_owned()).collect();
         let (rules, vetoers) = may_veto.partition(|hook| hook.answers_at_once());
-        let queues =
+        let queues: Vec<_> =
             hooks.iter().filter_map(|hook| HookQueue::start(Arc::clone(hook), &counts)).collect();
         let places = Arc::new(Semaphore::new(VETO_CALLS));
-        Self { queues, rules, vetoers, places, counts, hooks }
+        let own = Arc::new(CallerHooks {
+            policy: Policy { rules: hooks.iter().flat_map(|hook| hook.policy().rules).collect() },
+            vetoers: names,
+            watches_reads: queues.iter().any(|queue| queue.wants(OpKind::Get, Origin::Client)),
+        });
+        Self { queues, rules, vetoers, places, counts, hooks, own }
+    }
+
+    /// What applies to the clients of this node, wherever their programs run.
+    pub(crate) const fn own(&self) -> &Arc<CallerHooks> {
+        &self.own
+    }
+
+    /// Whether the policy lets clients of this node see the value of a key.
+    pub(crate) fn may_show(&self, key: &Key) -> bool {
+        self.own.policy.refusal(OpKind::Get, key, None).is_none()
+    }
+
+    /// The error for a veto by the hook with this name.
+    pub(crate) fn veto(&self, name: &str, reason: String) -> ClientError {
+        let hook = self.hooks.iter().map(|hook| hook.name()).find(|known| *known == name);
+        ClientError::Vetoed { hook: hook.unwrap_or("custom"), reason }
     }
 
     /// Whether no hook watches anything, so that operations need not be described.
@@ -53,20 +79,51 @@ impl HookChain {
 
     /// Whether no hook may refuse anything.
     pub(crate) fn has_no_veto_hooks(&self) -> bool {
-        self.rules.is_empty() && self.vetoers.is_empty()
+        self.own.vetoers.is_empty() && self.own.policy.rules.is_empty()
     }
 
-    /// Asks the hooks that may refuse.
+    /// Asks the policy and the hooks that may refuse, for a client of this node.
     pub(crate) async fn before(&self, operation: Operation) -> Result<(), ClientError> {
-        ask_all(&self.rules, &operation, &self.counts)?;
-        if self.vetoers.is_empty() {
+        check_policy(&self.own.policy, operation.kind, &operation.key, operation.value.as_ref())?;
+        self.ask(&self.own.vetoers, operation).await
+    }
+
+    /// Asks the hooks with these names about what a program has read, and is about to write. The policy was checked while it ran.
+    pub(crate) async fn before_program(
+        &self,
+        names: &[String],
+        reads: &[(Key, bool)],
+        writes: &[KeyedEntry],
+    ) -> Result<(), ClientError> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        if let Some(missing) = names.iter().find(|name| !self.own.vetoers.contains(name)) {
+            let reason = format!("the home node has no hook {missing:?}; give it to all nodes");
+            return Err(self.veto(missing, reason));
+        }
+        for (key, _) in reads {
+            self.ask(names, read_of(key)).await?;
+        }
+        for write in writes {
+            let operation = described(write, Origin::Client);
+            self.ask(names, Operation { expires: None, version: None, ..operation }).await?;
+        }
+        Ok(())
+    }
+
+    async fn ask(&self, names: &[String], operation: Operation) -> Result<(), ClientError> {
+        let is_named = |hook: &&Arc<dyn Hook>| names.iter().any(|name| name == hook.name());
+        ask_all(self.rules.iter().filter(is_named), &operation, &self.counts)?;
+        let vetoers: Vec<_> = self.vetoers.iter().filter(is_named).cloned().collect();
+        if vetoers.is_empty() {
             return Ok(());
         }
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
             self.counts.drops.fetch_add(1, Ordering::Relaxed);
             return Ok(());
         };
-        let (vetoers, counts) = (self.vetoers.clone(), Arc::clone(&self.counts));
+        let counts = Arc::clone(&self.counts);
         let asked = tokio::task::spawn_blocking(move || {
             let _place = place;
             ask_all(&vetoers, &operation, &counts)
@@ -76,12 +133,6 @@ impl HookChain {
         }
         self.counts.drops.fetch_add(1, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Asks them about what a program is about to write.
-    pub(crate) async fn before_write(&self, write: &KeyedEntry) -> Result<(), ClientError> {
-        let operation = described(write, Origin::Client);
-        self.before(Operation { expires: None, version: None, ..operation }).await
     }
 
     /// Tells the hooks about a write that took effect on this node.
@@ -104,17 +155,8 @@ impl HookChain {
 
     /// Tells the hooks about a client's read.
     pub(crate) fn after_read(&self, key: &Key, found: bool) {
-        let (kind, origin) = (OpKind::Get, Origin::Client);
-        if self.queues.iter().any(|queue| queue.wants(kind, origin)) {
-            let operation = Operation {
-                key: key.clone(),
-                kind,
-                origin,
-                value: None,
-                expires: None,
-                version: None,
-            };
-            self.after(&operation, if found { Effect::Found } else { Effect::NotFound });
+        if self.own.watches_reads {
+            self.after(&read_of(key), if found { Effect::Found } else { Effect::NotFound });
         }
     }
 
@@ -202,8 +244,24 @@ fn described(write: &KeyedEntry, origin: Origin) -> Operation {
     }
 }
 
-fn ask_all(
-    vetoers: &[Arc<dyn Hook>],
+fn read_of(key: &Key) -> Operation {
+    let (key, kind, origin) = (key.clone(), OpKind::Get, Origin::Client);
+    Operation { key, kind, origin, value: None, expires: None, version: None }
+}
+
+/// Fails if a rule refuses this operation.
+pub(crate) fn check_policy(
+    policy: &Policy,
+    kind: OpKind,
+    key: &Key,
+    value: Option<&Value>,
+) -> Result<(), ClientError> {
+    let refusal = policy.refusal(kind, key, value);
+    refusal.map_or(Ok(()), |reason| Err(ClientError::Vetoed { hook: "policy", reason }))
+}
+
+fn ask_all<'a>(
+    vetoers: impl IntoIterator<Item = &'a Arc<dyn Hook>>,
     operation: &Operation,
     counts: &HookCounts,
 ) -> Result<(), ClientError> {
@@ -228,6 +286,37 @@ mod tests {
     use crate::domain::{Entry, NodeId, Timestamp, Value, Version};
     use crate::ports::Veto;
     use parking_lot::Mutex;
+
+    #[tokio::test]
+    async fn a_program_is_checked_by_the_hooks_that_its_caller_has_and_refused_if_one_is_missing() {
+        struct RefusesReads;
+        impl Hook for RefusesReads {
+            fn name(&self) -> &'static str {
+                "reads"
+            }
+            fn may_veto(&self) -> bool {
+                true
+            }
+            fn answers_at_once(&self) -> bool {
+                true
+            }
+            fn before(&self, operation: &Operation) -> Result<(), Veto> {
+                if operation.kind == OpKind::Get {
+                    Err(Veto { reason: "no".into() })
+                } else {
+                    Ok(())
+                }
+            }
+        }
+        let (with, without) =
+            (HookChain::start(vec![Arc::new(RefusesReads)]), HookChain::start(vec![]));
+        let (reads, names) = ([(Key::new("k").unwrap(), true)], &with.own().vetoers);
+        let refused = Err(ClientError::Vetoed { hook: "reads", reason: "no".into() });
+        assert_eq!(with.before_program(names, &reads, &[]).await, refused);
+        assert_eq!(with.before_program(names, &[], &[]).await, Ok(()));
+        assert_eq!(with.before_program(&without.own().vetoers, &reads, &[]).await, Ok(()));
+        assert!(without.before_program(names, &[], &[]).await.is_err());
+    }
     use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
     fn write(text: &str) -> KeyedEntry {

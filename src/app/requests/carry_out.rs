@@ -27,6 +27,8 @@ pub(crate) struct Turn {
     pub(crate) written: Vec<KeyedEntry>,
     /// What was added to counters.
     pub(crate) added: Vec<(Key, i64)>,
+    /// The keys that were read and whether each existed, if hooks want to know.
+    pub(crate) reads: Vec<(Key, bool)>,
     /// What was written, on its way to the other replicas.
     pub(crate) replication: Replication,
 }
@@ -104,7 +106,7 @@ impl HomeCalls {
             let now = Instant::now();
             // Nobody waits for the others any more.
             calls.retain(|call| !call.reply.is_closed() && call.deadline > now);
-            if self.hooks.has_no_veto_hooks() {
+            if calls.iter().all(|call| vetoers(call).is_empty()) {
                 self.carry_out_together(calls).await;
             } else {
                 // Each may be refused, and the next must not have seen what it has written.
@@ -168,7 +170,9 @@ impl HomeCalls {
         for (call, result) in calls.iter().zip(results) {
             allowed.push(match result {
                 Ok((outcome, effects)) => {
-                    self.ask_hooks(call, &effects).await.map(|()| (outcome, effects))
+                    let Effects { reads, written, .. } = &effects;
+                    let asked = self.hooks.before_program(vetoers(call), reads, written).await;
+                    asked.map(|()| (outcome, effects))
                 }
                 refused => refused,
             });
@@ -187,25 +191,13 @@ impl HomeCalls {
         let mut replies = replies.into_iter();
         let turns = calls.iter().zip(allowed).map(|(call, result)| {
             let (outcome, effects) = result?;
-            let Effects { written, added, messages } = effects;
+            let Effects { written, added, messages, reads } = effects;
             let replies: Vec<_> = replies.by_ref().take(written.len()).collect();
             self.broadcast(messages);
             let replication = self.replicate(call, &written, &replies);
-            Ok(Turn { outcome, written, added, replication })
+            Ok(Turn { outcome, written, added, reads, replication })
         });
         Ok(turns.collect())
-    }
-
-    /// Hooks see the operations of a program when it has run, and before they take effect. About any other call, they were
-    /// asked at the node that the client has called.
-    async fn ask_hooks(&self, call: &Waiting, effects: &Effects) -> Result<(), ClientError> {
-        if self.hooks.has_no_veto_hooks() || !matches!(call.work, Work::Program(_)) {
-            return Ok(());
-        }
-        for write in &effects.written {
-            self.hooks.before_write(write).await?;
-        }
-        Ok(())
     }
 
     /// Shares that were begun later are from this process, and it may continue them.
@@ -235,23 +227,31 @@ impl HomeCalls {
     }
 }
 
+/// The hooks that are asked about a program when it has run, and before it takes effect. About any other call, they were asked at
+/// the node that the client has called.
+fn vetoers(call: &Waiting) -> &[String] {
+    match &call.work {
+        Work::Program(_, hooks) => &hooks.vetoers,
+        Work::Action(..) | Work::Again(_) => &[],
+    }
+}
+
 /// Carries out one call.
-fn run(
-    work: &Work,
-    data: &mut StoreTransaction<'_>,
+fn run<'a>(
+    work: &'a Work,
+    data: &mut StoreTransaction<'a>,
     max_reply_bytes: usize,
 ) -> Result<Outcome, ClientError> {
     match work {
-        Work::Program(program) => {
+        Work::Program(program, hooks) => {
+            data.hooks = Some(hooks);
             data.begin();
             let reply = program.run(data);
             let fits = reply.len() <= max_reply_bytes;
-            data.end(fits);
-            if fits {
-                Ok(Outcome { reply, ..Outcome::default() })
-            } else {
-                Err(Refusal::TooLong.into())
-            }
+            let allowed =
+                data.check_writes().and(fits.then_some(()).ok_or(Refusal::TooLong.into()));
+            data.end(allowed.is_ok());
+            allowed.map(|()| Outcome { reply, ..Outcome::default() })
         }
         Work::Again(entries) => {
             data.write_again(entries);

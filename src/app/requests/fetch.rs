@@ -48,7 +48,7 @@ impl HomeCalls {
                 let read = self.fetch((key, FetchedMembers::Any), quorum, deadline, trace).await;
                 (quorum, Some(read))
             }
-            Work::Program(_) | Work::Action(..) | Work::Again(_) => (quorum, None),
+            Work::Program(..) | Work::Action(..) | Work::Again(_) => (quorum, None),
         }
     }
 

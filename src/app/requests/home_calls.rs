@@ -26,8 +26,8 @@ use crate::domain::{
     Key, LogRateLimiter, NodeId, QuorumSpec, TraceContext, Value, home_nodes, time_left,
 };
 use crate::ports::{
-    Answer, ClientError, Clock, HomeAction, HomeAnswer, HomeCall, Origin, Peer, PeerCall,
-    PeerError, PeerTransport, Programs, Refusal, SeenEntries, Verdict, WaitTimes,
+    Answer, ClientError, Clock, HomeAction, HomeAnswer, HomeCall, HookReport, Origin, Peer,
+    PeerCall, PeerError, PeerTransport, Programs, Refusal, SeenEntries, Verdict, WaitTimes,
 };
 
 use super::carry_out::Turn;
@@ -152,10 +152,11 @@ impl HomeCalls {
         let seen = |key: &Key| SeenEntries::of(key, &self.replica.view(&key.clone().into()), home);
         let (key, action, seen) = match work {
             Work::Action(key, action) => (key.clone(), action.clone(), seen(key)),
-            Work::Program(program) => {
+            Work::Program(program, hooks) => {
                 let keys = program.keys().into_iter();
                 let seen = keys.map(|key| (key.clone(), seen(&key))).collect();
-                (placeholder_key(), HomeAction::Run(program.encode(), seen), SeenEntries::default())
+                let action = HomeAction::Run(program.encode(), seen, Arc::clone(hooks));
+                (placeholder_key(), action, SeenEntries::default())
             }
             Work::Again(_) => return None,
         };
@@ -220,12 +221,12 @@ impl HomeCalls {
                 let answer = Answer { value: Some(count), ..unknown().answer };
                 return Ok(HomeAnswer { answer, ..unknown() });
             }
-            HomeAction::Run(program, seen) => {
+            HomeAction::Run(program, seen, hooks) => {
                 let program = self.programs.get().and_then(|programs| programs.decode(&program));
                 let unknown = || {
                     ClientError::NotReady("it cannot decode the forwarded Redis commands".into())
                 };
-                (Work::Program(program.ok_or_else(unknown)?), seen)
+                (Work::Program(program.ok_or_else(unknown)?, hooks), seen)
             }
             action => (Work::Action(call.key.clone(), action), vec![(call.key, call.seen)]),
         };
@@ -236,7 +237,14 @@ impl HomeCalls {
                 self.catch_up(&key, from, deadline, trace).await;
             }
         }
-        let mut done = self.carry_out(work, call.quorum, deadline, trace).await?;
+        let mut done = match self.carry_out(work, call.quorum, deadline, trace).await {
+            // After an error, the sender would try the next node.
+            Err(ClientError::Vetoed { hook, reason }) => {
+                let veto = Some((hook.to_owned(), reason));
+                HomeAnswer { for_hooks: HookReport { reads: Vec::new(), veto }, ..unknown() }
+            }
+            done => done?,
+        };
         if done.max_bytes() > HomeCall::MAX_BYTES {
             // The entries go ahead of the answer, which must still arrive in time. Replication brings them anyway.
             let written = std::mem::take(&mut done.written);
@@ -245,6 +253,10 @@ impl HomeCalls {
             {
                 self.transport.push(&peer, written, timeout).await.ok();
             }
+        }
+        // The queue of a hook would drop that many, too.
+        while done.max_bytes() > HomeCall::MAX_BYTES && !done.for_hooks.reads.is_empty() {
+            done.for_hooks.reads.truncate(done.for_hooks.reads.len() / 2);
         }
         Ok(done)
     }
@@ -257,7 +269,7 @@ impl HomeCalls {
         deadline: Instant,
         trace: Option<TraceContext>,
     ) -> HomeResult {
-        if let Work::Program(program) = &work {
+        if let Work::Program(program, _) = &work {
             let read_quorum = self.live.limits().read_quorum;
             if self.fetch_all(program.as_ref(), read_quorum, deadline, trace).await
                 != Verdict::Success
@@ -270,7 +282,7 @@ impl HomeCalls {
             let (reply, answered) = oneshot::channel();
             let waiting = Waiting { work: work.clone(), quorum, deadline, trace, reply };
             let Some(turn) = self.take_turn(waiting, answered).await else { return Ok(unknown()) };
-            let Turn { outcome, written, added, replication } = turn?;
+            let Turn { outcome, written, added, reads, replication } = turn?;
             let mut replicated = replication.decide().await;
             let mut again = Verdict::Success;
             if let Some((cell, newer_at)) = replicated.superseded.first() {
@@ -285,7 +297,7 @@ impl HomeCalls {
                         }
                         continue;
                     }
-                    Work::Program(_) | Work::Again(_) => {
+                    Work::Program(..) | Work::Again(_) => {
                         let (lost, how) = ((&*written, &*added), (quorum, deadline));
                         again = self.write_again(&replicated, lost, how, trace).await;
                         replicated.verdict = Verdict::Success;
@@ -306,7 +318,8 @@ impl HomeCalls {
                     wait_times: replicated.wait_times,
                 },
             };
-            return Ok(HomeAnswer { answer, reply: outcome.reply.into(), written });
+            let for_hooks = HookReport { reads, veto: None };
+            return Ok(HomeAnswer { answer, reply: outcome.reply.into(), written, for_hooks });
         }
         Ok(unknown())
     }
@@ -330,5 +343,6 @@ const fn unknown() -> HomeAnswer {
         achieved: 0,
         wait_times: WaitTimes { hooks: ZERO, log: ZERO, peers: ZERO },
     };
-    HomeAnswer { answer, reply: Bytes::new(), written: Vec::new() }
+    let for_hooks = HookReport { reads: Vec::new(), veto: None };
+    HomeAnswer { answer, reply: Bytes::new(), written: Vec::new(), for_hooks }
 }

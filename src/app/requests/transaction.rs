@@ -3,20 +3,21 @@
 //! Nothing is written until the calls have ended. Until then, reads see what this node holds, together with what was
 //! written here.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
 use rapidhash::fast::RandomState;
 
+use crate::app::hooks::chain::check_policy;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::settings::RequestLimits;
 use crate::app::runtime::store_scans;
 use crate::domain::{
     Content, Cursor, Entry, Found, Key, KeyHash, KeyPage, KeyState, KeyType, KeyedEntry,
-    MemberOrder, MemberSlice, MemoryLimit, NodeId, ReadTarget, ShareId, Timestamp, Value,
+    MemberOrder, MemberSlice, MemoryLimit, NodeId, OpKind, ReadTarget, ShareId, Timestamp, Value,
 };
-use crate::ports::{ClientError, Listing, Refusal, Transaction};
+use crate::ports::{CallerHooks, ClientError, Listing, Refusal, Transaction};
 
 use super::undo::{UndoPart, not_overwritten};
 
@@ -47,6 +48,12 @@ pub(crate) struct StoreTransaction<'a> {
     pub(super) parts: Vec<UndoPart>,
     /// Whether the clock could not issue a version. Then everything has to be repeated.
     pub(crate) lacks_versions: bool,
+    /// The hooks that apply to the present call, if it is a program. For other calls, they were asked before.
+    pub(crate) hooks: Option<&'a CallerHooks>,
+    /// The keys that it has read and whether each existed, if hooks want to know.
+    reads: BTreeMap<Key, bool>,
+    /// The first refusal of a write that it was not told of yet.
+    veto: Option<ClientError>,
 }
 
 /// What one call has written.
@@ -57,6 +64,8 @@ pub(crate) struct Effects {
     pub(crate) added: Vec<(Key, i64)>,
     /// Messages for subscribers.
     pub(crate) messages: Vec<Bytes>,
+    /// The keys that it has read and whether each existed, if hooks want to know.
+    pub(crate) reads: Vec<(Key, bool)>,
 }
 
 impl<'a> StoreTransaction<'a> {
@@ -81,6 +90,9 @@ impl<'a> StoreTransaction<'a> {
             has_shares: false,
             parts: Vec::new(),
             lacks_versions: false,
+            hooks: None,
+            reads: BTreeMap::new(),
+            veto: None,
         }
     }
 
@@ -89,7 +101,16 @@ impl<'a> StoreTransaction<'a> {
         let written = self.written.get(self.begun..).unwrap_or_default().to_vec();
         self.begun = self.written.len();
         let added = not_overwritten(std::mem::take(&mut self.added), &written);
-        Effects { written, added, messages: std::mem::take(&mut self.messages) }
+        let reads = std::mem::take(&mut self.reads).into_iter().collect();
+        self.hooks = None;
+        Effects { written, added, messages: std::mem::take(&mut self.messages), reads }
+    }
+
+    /// Remembers it if the policy refuses this write.
+    fn note_write(&mut self, kind: OpKind, key: &Key, value: Option<&Value>) {
+        if let Some(hooks) = self.hooks.filter(|_| self.veto.is_none()) {
+            self.veto = check_policy(&hooks.policy, kind, key, value).err();
+        }
     }
 
     /// What was written into the key that this belongs to.
@@ -188,6 +209,24 @@ impl Transaction for StoreTransaction<'_> {
 
     fn now(&self) -> Timestamp {
         self.now
+    }
+
+    fn has_hooks(&self) -> bool {
+        self.hooks.is_some_and(|hooks| *hooks != CallerHooks::default())
+    }
+
+    fn declare(&mut self, kind: OpKind, key: &Key) -> Result<(), ClientError> {
+        let Some(hooks) = self.hooks else { return Ok(()) };
+        check_policy(&hooks.policy, kind, key, None)?;
+        if kind == OpKind::Get && (hooks.watches_reads || !hooks.vetoers.is_empty()) {
+            let is_found = self.key_type(key).is_some();
+            *self.reads.entry(key.clone()).or_default() |= is_found;
+        }
+        Ok(())
+    }
+
+    fn check_writes(&mut self) -> Result<(), ClientError> {
+        self.veto.take().map_or(Ok(()), Err)
     }
 
     fn get(&mut self, cell: &Key) -> Option<Found> {
@@ -330,6 +369,7 @@ impl Transaction for StoreTransaction<'_> {
         if bytes > max_bytes {
             return Err(ClientError::TooLarge { bytes, max_bytes });
         }
+        self.note_write(OpKind::Add, cell, Some(&value));
         let content = Content::Live(value);
         self.check_growth(cell, &content)?;
         if cell.is_part() {
@@ -341,10 +381,12 @@ impl Transaction for StoreTransaction<'_> {
     }
 
     fn remove(&mut self, cell: &Key) {
+        self.note_write(OpKind::Remove, cell, None);
         self.write(cell.clone(), Content::Tombstone);
     }
 
     fn increment(&mut self, cell: &Key, by: i64) -> Result<i64, ClientError> {
+        self.note_write(OpKind::Increment, cell, None);
         let now = self.now;
         let state = self.view(cell);
         let found = state.found(cell, || now);
@@ -375,6 +417,7 @@ impl Transaction for StoreTransaction<'_> {
     }
 
     fn expire(&mut self, key: &Key, until: Option<Timestamp>) {
+        self.note_write(OpKind::Expire, key, None);
         let pending = self.pending(key).cloned().unwrap_or_default();
         let state = self.replica.read(key).merge(pending);
         let lifetime = Value::later_lifetime(self.replica.life_before(key, &state), until);

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::domain::{Key, KeyedEntry, QuorumSpec, TraceContext};
-use crate::ports::{ClientError, HomeAction, Program};
+use crate::ports::{CallerHooks, ClientError, HomeAction, Program};
 
 use super::carry_out::TurnResult;
 
@@ -22,7 +22,8 @@ const MAX_WAITING: usize = 65_536;
 #[derive(Clone)]
 pub(crate) enum Work {
     Action(Key, HomeAction),
-    Program(Arc<dyn Program>),
+    /// With the hooks of the node that the client has called.
+    Program(Arc<dyn Program>, Arc<CallerHooks>),
     /// Writes these entries again, unless this node has replaced them since.
     Again(Arc<[KeyedEntry]>),
 }

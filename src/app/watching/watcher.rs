@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use crate::app::hooks::chain::HookChain;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::lifecycle::Lifecycle;
 use crate::domain::{ChangedKey, Cursor, Entry, Found, Key, KeyType, NodeId, ReadTarget};
@@ -31,6 +32,7 @@ pub(crate) type FeedEpoch = (NodeId, u64);
 pub(crate) struct Watcher {
     replica: Arc<Replica>,
     lifecycle: Arc<Lifecycle>,
+    hooks: Arc<HookChain>,
     epoch: FeedEpoch,
     prefix: Vec<u8>,
     /// The number of the next change.
@@ -51,6 +53,7 @@ impl Watcher {
     pub(crate) fn new(
         replica: Arc<Replica>,
         lifecycle: Arc<Lifecycle>,
+        hooks: Arc<HookChain>,
         epoch: FeedEpoch,
         watch: Watch,
     ) -> Self {
@@ -58,6 +61,7 @@ impl Watcher {
         let mut watcher = Self {
             replica,
             lifecycle,
+            hooks,
             epoch,
             prefix: watch.prefix,
             next: end,
@@ -173,6 +177,9 @@ impl ChangeStream for Watcher {
             && bytes < CHUNK_BYTES
             && let Some(key) = self.keys.pop_front()
         {
+            if !self.hooks.may_show(&key.key) {
+                continue;
+            }
             let Some(change) = self.change(key) else { continue };
             if let Change::Added { value, .. } = &change {
                 bytes += value.as_bytes().len();

@@ -103,7 +103,7 @@ async fn call_home(transport: &dyn PeerTransport, peer: &Peer, replica: &FakeRep
         HomeAction::Increment(-5),
         HomeAction::Write(Content::Tombstone, WriteCondition::Timestamp(at(6))),
         HomeAction::Write(Content::Live(Value::new("v").expiring(at(7))), WriteCondition::Absent),
-        HomeAction::Run("commands".into(), vec![(key("k"), seen)]),
+        HomeAction::Run("commands".into(), vec![(key("k"), seen)], Arc::default()),
         HomeAction::Deliver("message".into()),
     ];
     let expiries = [Exists, NoExpiry, HasExpiry, Later, Sooner]
@@ -117,7 +117,12 @@ async fn call_home(transport: &dyn PeerTransport, peer: &Peer, replica: &FakeRep
         achieved: 3,
         wait_times: WaitTimes::default(),
     };
-    let done = HomeAnswer { answer, reply: "reply".into(), written: vec![keyed("k", 10, None)] };
+    let done = HomeAnswer {
+        answer,
+        reply: "reply".into(),
+        written: vec![keyed("k", 10, None)],
+        for_hooks: lally::ports::HookReport::default(),
+    };
     let answers = [WrongType, NotANumber, OutOfRange, ConditionFailed, TooManyMembers, TooLong]
         .map(Err)
         .into_iter()

@@ -11,7 +11,7 @@
 //! [`system_clock`] (clocks that are wrong), [`faults`] (members that die, hang, or lose their disk), [`names`] (shared names, resolvers that hang), [`large_join`], [`large_log`],
 //! [`forgetting`], [`compaction`], [`backup`], [`bench`], [`full_disk`], [`full_disks`], [`lost_disk`], [`slow_disk`], [`full_memory`], [`overload`], [`crowds`] and [`floods`] (connections and frames without end), [`mutated`] (what was right once), [`mutated_commands`], [`content`] (bytes come
 //! back as they were), [`durable_names`] (what a power cut must not take), [`dataset`],
-//! [`expiry`], [`many_keys`] (listings, batches, imports), [`watching`], [`redis`] (its clients), [`ask`] (`lally get` and the like), [`log_commands`], [`log_import`] and [`log_repair`] (`lally log ...`, recovering from peers),
+//! [`expiry`], [`many_keys`] (listings, batches, imports), [`watching`], [`redis`] (its clients), [`redis_limits`], [`redis_permissions`], [`scripts`], [`ask`] (`lally get` and the like), [`log_commands`], [`log_import`] and [`log_repair`] (`lally log ...`, recovering from peers),
 //! [`hooks`] (rules, and webhooks), [`log_refusals`] (logs that no node starts on),
 //! [`service_manager`] (what systemd is told), [`traces`] (what a collector is), [`prometheus`] (what it makes of the metrics), [`packaging`] and [`debian`] (containers, services), [`readme`] (what it tells people to type), [`help`] (the examples of `--help`), [`documents`] (every block of every document) and [`campaigns`] (those that take hours).
 //!
@@ -75,8 +75,11 @@ mod readme;
 mod receiver;
 pub(super) mod redis;
 pub(super) mod redis_client;
+mod redis_limits;
+mod redis_permissions;
 mod reload;
 pub(super) mod ring;
+mod scripts;
 mod security;
 mod service_manager;
 mod sessions;

@@ -9,6 +9,7 @@ use super::closed::{config, tls};
 use super::node::{Node, Setup, addr_in, free_port};
 use super::redis_client::{Redis, Reply};
 use super::ring;
+use super::scripts::eval;
 use super::security::{HTTP_TLS, TOKENS, certificate, made, token};
 use super::wait::{PATIENCE, eventually, is};
 
@@ -307,12 +308,6 @@ fn data_of_every_type_survives_a_kill() {
     assert!((1..=600_000).contains(&ttl), "{ttl}");
 }
 
-/// Runs a script without keys.
-fn eval(client: &mut Redis, script: &str) -> Reply {
-    client.send(&["EVAL", script, "0"]).unwrap();
-    client.read().unwrap()
-}
-
 #[test]
 fn pushes_beside_an_inserted_element_overwrite_nothing() {
     let node = start();
@@ -384,106 +379,6 @@ fn a_command_that_fails_halfway_has_written_nothing() {
     let Reply::List(replies) = client.call("EXEC") else { panic!("no list") };
     assert_eq!((&replies[0], &replies[2]), (&Reply::Number(1), &Reply::Number(2)));
     assert_eq!(client.call("GET n"), Reply::text("2"));
-}
-
-#[test]
-fn a_script_can_neither_escape_its_limits_nor_change_what_others_see() {
-    let node = start();
-    let mut client = connect(&node);
-    let write = "redis.call('set', 'k', 'v') ";
-    for endless in [
-        "while true do end",
-        "while true do pcall(function() while true do end end) end",
-        "while true do redis.pcall('get', 'k') end",
-        "local s = ('a'):rep(5000) return s:find(('.-'):rep(12) .. 'b')",
-    ] {
-        eval(&mut client, &format!("{write}{endless}")).refused("ERR");
-        assert_eq!(client.call("EXISTS k"), Reply::Number(0), "{endless}");
-    }
-    for refused in [
-        "return (('a'):rep(1000000)):find(('a?'):rep(1000000))",
-        "return ('x'):rep(1000000000)",
-        "table.insert(redis, 'mine')",
-        "redis.call = nil",
-        "string.find = nil",
-        "return coroutine.create(function() end)",
-    ] {
-        eval(&mut client, refused).refused("ERR");
-    }
-    for (script, expected) in [
-        ("return ('a=1, b=2'):gsub('(%w)=(%w)', '%2=%1')", "1=a, 2=b"),
-        ("return ('hello'):gsub('', '-')", "-h-e-l-l-o-"),
-        ("return ('abc'):gsub('%w', {a='x', b=true and 'y'})", "xyc"),
-        ("return ('abc'):gsub('b', string.upper)", "aBc"),
-        ("return ('key:17'):match('%d+')", "17"),
-        ("return ('key:17'):match('^(%a+):')", "key"),
-        ("local t = {} for w in ('one two'):gmatch('%a+') do t[#t + 1] = w end return t[2]", "two"),
-        ("return tostring(('a.b'):find('.', 1, true))", "2"),
-        ("return tostring(('abc'):find('c', -1))", "3"),
-    ] {
-        assert_eq!(eval(&mut client, script), Reply::text(expected), "{script}");
-    }
-}
-
-/// Lua counts neither the time nor the memory of these.
-#[test]
-fn libraries_and_results_of_scripts_are_bound_by_the_limits() {
-    let node = start();
-    let mut client = connect(&node);
-    let tree = "local t = {} for i = 1, 15 do t = {t, t, t, t, t, t} end";
-    let slow_text = "local text = ('do local function f(a) return ' .. ('a or '):rep(6e4) .. 'a end end '):rep(50)";
-    let copies = "local s, t = ('a'):rep(5e6), {} for i = 1, 7000 do t[i] = s end";
-    for (setup, endless) in [
-        ("local function spin() while true do end end", "xpcall(spin, spin)"),
-        (slow_text, "assert(loadstring(text))"),
-        (tree, "return t"),
-        (tree, "cjson.encode(t)"),
-        (tree, "cmsgpack.pack(t)"),
-        (copies, "return t"),
-        (copies, "return {{t}, {t}, {t}}"),
-        (copies, "redis.call('exists', unpack(t))"),
-        (copies, "while true do redis.log(0, unpack(t)) end"),
-        (copies, "while true do table.sort(t) end"),
-        (copies, "local part = s:sub(2e6) .. 'b' while true do s:find(part, 1, true) end"),
-        (copies, "s:find('[' .. ('b'):rep(1e5) .. 'a]*c')"),
-        ("", "cjson.decode('[' .. ('{\"a\":0},'):rep(2e6) .. '0]')"),
-        ("", "cmsgpack.unpack('\\221\\1\\0\\0\\0' .. ('\\144'):rep(2^24))"),
-    ] {
-        eval(&mut client, &format!("redis.call('set', 'k', 'v') {setup} {endless}")).refused("ERR");
-        assert_eq!(client.call("EXISTS k"), Reply::Number(0), "{endless}");
-    }
-    for refused in [
-        "return cmsgpack.unpack(('\\0'):rep(1e7))",
-        "return cmsgpack.unpack(('\\145'):rep(1e6))",
-        "return struct.unpack(('b'):rep(1e7), ('a'):rep(1e7))",
-        "table.insert({}, -2^31, 0)",
-    ] {
-        eval(&mut client, refused).refused("ERR");
-    }
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    let peak_kib: u64 = peak.trim_end_matches("kB").trim().parse().unwrap();
-    assert!(peak_kib < 600 << 10, "{peak}");
-    for (script, expected) in [
-        ("return tostring(cmsgpack.pack('\\255'):byte(1))", "161"),
-        (
-            "return cjson.encode(cmsgpack.unpack(cmsgpack.pack({1, -300, 0.5, 'a', {b = true}})))",
-            r#"[1,-300,0.5,"a",{"b":true}]"#,
-        ),
-        (
-            "return cjson.encode(cjson.decode(' [null, -1, 2.5, {\"a\": [false]}] '))",
-            r#"[null,-1,2.5,{"a":[false]}]"#,
-        ),
-        ("local t = {2, 3, 1} table.sort(t) table.insert(t, 1, 0) return table.concat(t)", "0123"),
-        (
-            "local t = {2, 3, 1} table.sort(t, function(a, b) return a > b end) return table.concat(t)",
-            "321",
-        ),
-        ("return select(2, xpcall(function() error('a', 0) end, string.upper))", "A"),
-        ("return table.concat({('abab'):find('ab', 2, true)}, ' ')", "3 4"),
-    ] {
-        assert_eq!(eval(&mut client, script), Reply::text(expected), "{script}");
-    }
 }
 
 #[test]
@@ -598,7 +493,7 @@ fn a_token_says_what_a_client_may_do() {
     for command in ["SET b:1 x", "GET b:1", "MGET a:1 b:1", "KEYS *", "FLUSHALL"] {
         client.call(command).refused("NOPERM");
     }
-    client.call("COPY a:1 a:2 DB 5").refused("NOPERM");
+    client.call("COPY a:1 b:2 DB 5").refused("NOPERM");
     client.call("CLIENT KILL TYPE normal").refused("NOPERM");
     // A script has the rights of its client.
     client.send(&["EVAL", "return redis.call('set','b:1','x')", "0"]).unwrap();

@@ -11,10 +11,10 @@ use std::time::Duration;
 use axum::http::Uri;
 use tokio_rustls::rustls::ClientConfig;
 
+use crate::domain::KeyFilter;
 use crate::domain::Timestamp;
 use crate::ports::{Clock, DeliveryStats, Effect, Hook, OpKind, Operation, Origin};
 
-use super::super::key_filter::KeyFilter;
 use super::backlog::{Backlog, Limits, MemoryBacklog};
 use super::connection::Target;
 use super::event::EventTemplate;

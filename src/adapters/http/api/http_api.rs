@@ -17,6 +17,7 @@ use tower::ServiceExt;
 use crate::adapters::clients::admission::{BodyMemory, RequestSlot, RequestSlots, ReservedMemory};
 use crate::adapters::clients::errors::{ApiError, Code};
 use crate::adapters::clients::metrics::{ClientCall, Metrics, Outcome};
+use crate::adapters::clients::reply_budget::{NoRoom, UNCOUNTED_BYTES};
 use crate::adapters::clients::slow_log::RequestDetails;
 use crate::adapters::http::LiveOptions;
 use crate::adapters::http::json::fields::DataRequest;
@@ -158,6 +159,10 @@ impl HttpApi {
             body::linger(&head.headers, body, Some(*code), self.options.body_read_timeout());
         })?;
         let slot = self.working().take()?;
+        // The response to a write repeats the value, and cannot be refused afterwards.
+        if bytes.len() > UNCOUNTED_BYTES && self.options.reply_budget().room() == UNCOUNTED_BYTES {
+            return Err(NoRoom::Busy.into());
+        }
         let request = DataRequest::parse(call, &head, &bytes)?;
         client.check_key(found.key.insert(request.key().clone()))?;
         Ok((request, (slot, room)))
@@ -252,6 +257,25 @@ impl HttpApi {
         RequestSlots::new(&self.metrics.bodies_awaited, self.options.max_in_flight())
     }
 
+    /// Counts a long response towards `max_reply_memory` until it is sent. Without room, a read is refused.
+    fn reserve(
+        &self,
+        call: ClientCall,
+        mut response: Response<ResponseBody>,
+    ) -> std::result::Result<Response<ResponseBody>, NoRoom> {
+        use ClientCall::{Copies, Get, Keys, Members};
+        let bytes = response.body().bytes_left();
+        if bytes > UNCOUNTED_BYTES {
+            let mut reservation = self.options.reply_budget().reservation();
+            match call {
+                Get | Members | Keys | Copies => reservation.grow_to(bytes)?,
+                _ => reservation.set(bytes),
+            }
+            response.body_mut().hold(reservation);
+        }
+        Ok(response)
+    }
+
     /// Counts a request and returns its response.
     fn finish(
         &self,
@@ -260,6 +284,7 @@ impl HttpApi {
         result: Result,
     ) -> (Outcome, Duration, Response<ResponseBody>) {
         let (outcome, response) = result
+            .and_then(|(outcome, response)| Ok((outcome, self.reserve(call, response)?)))
             .unwrap_or_else(|refusal| (Outcome::Refused(refusal.code), render::refusal(&refusal)));
         let took = started.elapsed();
         self.metrics.record(call, outcome, took);

@@ -62,7 +62,9 @@ pub(crate) async fn access(
     let prefixes = Some(access.prefixes()).filter(|prefixes| !prefixes.is_empty());
     success(json!({
         "role": access.role().as_str(),
+        "name": access.name(),
         "prefixes": prefixes,
+        "deny": access.denied(),
         "needs_token": http_api.guard.needs_token(),
     }))
 }

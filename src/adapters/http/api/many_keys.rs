@@ -115,7 +115,8 @@ async fn carry_out_one(
     request: DataRequest,
     sent: &AtomicUsize,
 ) -> (Outcome, Vec<u8>) {
-    let is_full = || sent.load(Ordering::Relaxed) >= MAX_RESPONSE_BYTES;
+    let max_bytes = MAX_RESPONSE_BYTES.min(http_api.options.reply_budget().room());
+    let is_full = || sent.load(Ordering::Relaxed) >= max_bytes;
     let is_read = matches!(request, DataRequest::Get(..));
     let returns_value = is_read || matches!(request, DataRequest::Remove(..));
     let refused = || {

@@ -129,7 +129,8 @@ pub(super) fn schemas() -> Value {
     let access = answer(json!({
             "status": success,
             "role": { "type": "string", "enum": Role::ALL.map(Role::as_str) },
-            "prefixes": { "type": ["array", "null"], "items": text }, "needs_token": flag }));
+            "prefixes": { "type": ["array", "null"], "items": text }, "needs_token": flag,
+            "name": optional_text, "deny": { "type": "array", "items": text } }));
     let config = answer(json!({
             "status": success,
             "settings": { "type": "object", "additionalProperties": answer(json!({

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::adapters::clients::errors::ApiError;
 use crate::adapters::clients::metrics::{ClientCall, Outcome};
+use crate::adapters::clients::reply_budget::ReplyBudget;
 use crate::adapters::entry_json::{JsonBytes, JsonValue, time_text};
 use crate::adapters::http::json::render;
 use crate::adapters::http::request::headers::find_header;
@@ -54,7 +55,12 @@ pub(crate) async fn watch(
         Err(refusal) => return render::refusal(&refusal).map(Body::new),
     };
     let events = futures_util::stream::unfold(
-        Events { stream, began: received, sent: received },
+        Events {
+            stream,
+            budget: http_api.options.reply_budget().clone(),
+            began: received,
+            sent: received,
+        },
         |mut events| async {
             let text = events.next().await?;
             Some((Ok::<_, std::convert::Infallible>(text), events))
@@ -98,13 +104,14 @@ fn parameters(uri: &Uri) -> impl Iterator<Item = (&str, &str)> {
 
 struct Events {
     stream: Box<dyn ChangeStream>,
+    budget: ReplyBudget,
     began: Instant,
     /// When something was last sent.
     sent: Instant,
 }
 
 impl Events {
-    /// The next events as text; `None` when the node stops.
+    /// The next events as text; `None` when the node stops, or has no memory for them. Then the client connects again.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             if self.began.elapsed() > MAX_AGE {
@@ -126,7 +133,9 @@ impl Events {
                 let position = position.map(|position| format!("id: {position}\n"));
                 out = format!(": still here\n{}\n", position.unwrap_or_default()).into_bytes();
             }
-            return Some(out.into());
+            let mut reservation = self.budget.reservation();
+            reservation.grow_to(out.len()).ok()?;
+            return Some(reservation.attach(out.into()));
         }
     }
 }

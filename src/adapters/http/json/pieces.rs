@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 
+use crate::adapters::clients::reply_budget::Reservation;
 use crate::domain::Value;
 
 #[derive(Debug)]
@@ -39,6 +40,12 @@ impl Pieces {
         all
     }
 
+    /// Keeps this reservation until the last buffer is sent.
+    pub(crate) fn hold(&mut self, reservation: Reservation) {
+        let last = self.rest.as_deref_mut().map_or(&mut self.first, |[_, last]| last);
+        *last = reservation.attach(std::mem::take(last));
+    }
+
     fn take(&mut self) -> Option<Bytes> {
         if !self.first.is_empty() {
             return Some(std::mem::take(&mut self.first));
@@ -47,7 +54,7 @@ impl Pieces {
         Some(std::mem::take(piece))
     }
 
-    fn bytes_left(&self) -> usize {
+    pub(crate) fn bytes_left(&self) -> usize {
         let rest = self.rest.iter().flat_map(|rest| rest.iter());
         self.first.len() + rest.map(Bytes::len).sum::<usize>()
     }

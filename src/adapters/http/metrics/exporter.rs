@@ -262,6 +262,7 @@ impl Scrape {
         let in_flight = self.metrics.in_flight.load(Ordering::Relaxed) as u64;
         let awaited = self.metrics.bodies_awaited.load(Ordering::Relaxed) as u64;
         let connections = self.metrics.connections.open.len() as u64;
+        let replies = self.metrics.reply_budget.used() as u64;
         for (name, help, value) in [
             ("ready", "1 if the node is ready, else 0", ready),
             ("keys", "Keys with a value", store.keys),
@@ -273,6 +274,7 @@ impl Scrape {
             ("log_disk_full", "1 if the disk of the log is full, else 0", u64::from(log.is_full)),
             ("log_queue_bytes", "Bytes waiting to be written to the log", log.queued_bytes),
             ("http_requests_in_flight", "Requests in flight", in_flight),
+            ("reply_bytes", "Bytes of long replies that wait to be sent", replies),
             ("http_connections", "Open connections", connections),
             ("http_bodies_awaited", "Requests whose bodies are still arriving", awaited),
             (

@@ -7,8 +7,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
+use parking_lot::Mutex;
 
 use crate::adapters::clients::errors::Code;
+use crate::adapters::clients::reply_budget::{Reservation, UNCOUNTED_BYTES};
 use crate::adapters::resp::protocol::parser::Argument;
 use crate::adapters::resp::protocol::reply::Reply;
 use crate::adapters::resp::server::shared::Shared;
@@ -50,11 +52,24 @@ pub(crate) struct Batch {
     pub(crate) commands: Vec<(&'static Command, Range<usize>)>,
     /// Set for a transaction.
     pub(crate) watched: Option<WatchedKeys>,
+    /// How long the replies may be, if they are for another node.
+    max_reply_bytes: usize,
+    /// The memory of the replies, from when they are written on this node until the connection has them.
+    reserved: Mutex<Option<Reservation>>,
 }
 
 impl Batch {
     pub(crate) fn new(server: Arc<Shared>, caller: Caller, buffer: Bytes) -> Self {
-        Self { server, caller, buffer, arguments: Vec::new(), commands: Vec::new(), watched: None }
+        Self {
+            server,
+            caller,
+            buffer,
+            arguments: Vec::new(),
+            commands: Vec::new(),
+            watched: None,
+            max_reply_bytes: usize::MAX,
+            reserved: Mutex::default(),
+        }
     }
 
     pub(crate) fn push(&mut self, command: &'static Command, arguments: Vec<Argument>) {
@@ -71,12 +86,9 @@ impl Batch {
     pub(crate) fn rest(&self, outcomes: &[u8]) -> Option<Self> {
         let first = outcomes.iter().position(|outcome| *outcome == LATER)?;
         Some(Self {
-            server: Arc::clone(&self.server),
-            caller: self.caller.clone(),
-            buffer: self.buffer.clone(),
             arguments: self.arguments.clone(),
             commands: self.commands.get(first..)?.to_vec(),
-            watched: None,
+            ..Self::new(Arc::clone(&self.server), self.caller.clone(), self.buffer.clone())
         })
     }
 
@@ -98,20 +110,28 @@ impl Batch {
     pub(crate) fn has_scripts(&self) -> bool {
         self.commands.iter().any(|(command, _)| command.group == "scripting")
     }
-}
 
-/// Appends the replies in the answer of a batch to `out`. Returns the rest of the answer: the outcomes, one byte for each
-/// command. That is 0 for success, or one more than the number of the error in the metrics, or [`LATER`].
-pub(crate) fn take_replies(mut answer: Bytes, commands: usize, out: &mut Reply) -> Bytes {
-    let length = answer.len().saturating_sub(commands);
-    out.bytes.put((&mut answer).take(length));
-    answer
+    /// Appends the replies in an answer to `out`. Returns the rest of the answer: the outcomes, one byte for each command. That
+    /// is 0 for success, or one more than the number of the error in the metrics, or [`LATER`].
+    ///
+    /// Returns `None` if another node has written long replies, and the room for them was used up meanwhile.
+    pub(crate) fn take_replies(&self, mut answer: Bytes, out: &mut Reply) -> Option<Vec<u8>> {
+        let outcomes = answer.split_off(answer.len().saturating_sub(self.commands.len())).to_vec();
+        let reserved = self.reserved.lock().take();
+        if reserved.is_none() && answer.len() > UNCOUNTED_BYTES && !out.reserve(answer.len()) {
+            out.refused = None;
+            return None;
+        }
+        out.append(answer);
+        Some(outcomes)
+    }
 }
 
 impl Program for Batch {
     fn run(&self, data: &mut dyn Transaction) -> Vec<u8> {
         let mut outcomes = Vec::with_capacity(self.commands.len());
-        let mut reply = Reply::new(self.caller.is_resp3);
+        let mut reply = Reply::new(&self.server.reply_budget, self.caller.is_resp3);
+        reply.max_bytes = self.max_reply_bytes;
         if let Some(watched) = &self.watched {
             if watched.iter().any(|(key, seen)| seen.has_changed(data, key)) {
                 reply.null_array();
@@ -128,6 +148,7 @@ impl Program for Batch {
             server: &self.server,
             is_waiting: self.caller.is_waiting,
             scripts_end: None,
+            lacked_room: false,
         };
         let mut arguments: Vec<&[u8]> = Vec::with_capacity(8);
         for (command, range) in &self.commands {
@@ -140,10 +161,18 @@ impl Program for Batch {
             }
             arguments.clear();
             arguments.extend(self.arguments_of(range));
+            let begun = context.reply.bytes.len();
             let outcome = context.execute(command, &arguments);
+            if self.watched.is_none() && begun > 0 && context.lacked_room {
+                // It had no effect, and may fit when the replies before it are sent.
+                context.reply.truncate(begun);
+                outcomes.resize(self.commands.len(), LATER);
+                break;
+            }
             outcomes.push(outcome.map_or_else(|error| 1 + error.code() as u8, |()| 0));
         }
-        let mut reply = context.reply.bytes;
+        let (mut reply, reservation) = context.reply.into_parts();
+        *self.reserved.lock() = Some(reservation);
         reply.append(&mut outcomes);
         reply
     }
@@ -175,8 +204,14 @@ impl Program for Batch {
         out.put_u32(*db);
         out.put_u8(u8::from(*is_resp3) | u8::from(*is_waiting) << 1);
         out.put_u8(access.role() as u8);
-        out.put_u32(u32::try_from(access.prefixes().len()).unwrap_or(u32::MAX));
-        access.prefixes().iter().for_each(|prefix| text(&mut out, prefix.as_bytes()));
+        for texts in [access.prefixes(), access.denied()] {
+            out.put_u32(u32::try_from(texts.len()).unwrap_or(u32::MAX));
+            for one in texts {
+                text(&mut out, one.as_bytes());
+            }
+        }
+        let room = self.max_reply_bytes.min(self.server.reply_budget.room());
+        out.put_u32(u32::try_from(room).unwrap_or(u32::MAX));
         match &self.watched {
             None => out.put_u32(0),
             Some(watched) => {
@@ -214,17 +249,21 @@ pub(crate) fn decode(server: &Arc<Shared>, bytes: &Bytes) -> Option<Batch> {
     let (is_resp3, is_waiting) = (flags & 1 != 0, flags & 2 != 0);
     let role = rest.try_get_u8().ok()?;
     let role = Role::ALL.into_iter().find(|known| *known as u8 == role)?;
-    let mut prefixes = Vec::new();
-    for _ in 0..rest.try_get_u32().ok()? {
-        prefixes.push(String::from_utf8(text(&mut rest)?.0).ok()?);
+    let (mut prefixes, mut denied) = (Vec::new(), Vec::new());
+    for texts in [&mut prefixes, &mut denied] {
+        for _ in 0..rest.try_get_u32().ok()? {
+            texts.push(String::from_utf8(text(&mut rest)?.0).ok()?);
+        }
     }
     let access = if prefixes.is_empty() {
         Access::to_all_keys(role)
     } else {
         Access::to_prefixes(role, prefixes).ok()?
     };
+    let access = access.denying(&denied);
     let mut batch =
         Batch::new(Arc::clone(server), Caller { db, is_resp3, is_waiting, access }, bytes.clone());
+    batch.max_reply_bytes = usize::try_from(rest.try_get_u32().ok()?).ok()?;
     let watched = rest.try_get_u32().ok()?;
     if watched > 0 {
         let mut keys = WatchedKeys::new();
@@ -259,6 +298,7 @@ mod tests {
 
     fn batch() -> Batch {
         let access = Access::to_prefixes(Role::Write, vec!["a".into()]).unwrap();
+        let access = access.denying(&["flushall".into()]);
         let caller = Caller { db: 3, is_resp3: true, is_waiting: true, access };
         let mut batch = Batch::new(Arc::default(), caller, "seta1get".into());
         batch.push(Command::find(b"set").unwrap(), vec![0..3, 3..4, 4..5]);

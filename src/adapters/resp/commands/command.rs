@@ -7,6 +7,7 @@ use rapidhash::fast::RandomState;
 
 use crate::adapters::clients::metrics::ClientCall;
 use crate::adapters::resp::protocol::numbers::parse_integer;
+use crate::domain::OpKind;
 
 use super::context::{Context, Done};
 use super::refused::REFUSED_COMMANDS;
@@ -16,23 +17,38 @@ use super::table::COMMANDS;
 pub(crate) struct Flags;
 
 impl Flags {
-    pub(crate) const WRITES: u16 = 1;
-    pub(crate) const READS: u16 = 1 << 1;
+    pub(crate) const WRITES: u32 = 1;
+    /// Only reads its keys.
+    pub(crate) const READS: u32 = 1 << 1;
     /// Refused when the memory for data is full.
-    pub(crate) const GROWS: u16 = 1 << 2;
-    pub(crate) const NO_SCRIPT: u16 = 1 << 4;
+    pub(crate) const GROWS: u32 = 1 << 2;
+    pub(crate) const NO_SCRIPT: u32 = 1 << 4;
     /// Waits for other clients, unless a transaction or a script calls it.
-    pub(crate) const BLOCKS: u16 = 1 << 5;
-    pub(crate) const PUBSUB: u16 = 1 << 6;
-    /// Concerns keys that it does not name.
-    pub(crate) const ALL_KEYS: u16 = 1 << 7;
+    pub(crate) const BLOCKS: u32 = 1 << 5;
+    pub(crate) const PUBSUB: u32 = 1 << 6;
+    /// Concerns all keys, or all clients. A token with prefixes does not allow that.
+    pub(crate) const ALL_KEYS: u32 = 1 << 7;
     /// Allowed before `AUTH`.
-    pub(crate) const NO_AUTH: u16 = 1 << 8;
+    pub(crate) const NO_AUTH: u32 = 1 << 8;
     /// Has an effect on other clients, without writing data.
-    pub(crate) const SENDS: u16 = 1 << 9;
+    pub(crate) const SENDS: u32 = 1 << 9;
+    /// Writes, but also returns or copies what its first key holds. Hooks see that as a read.
+    pub(crate) const READS_FIRST: u32 = 1 << 10;
+    /// The same for its other keys.
+    pub(crate) const READS_OTHERS: u32 = 1 << 11;
+    /// Needs the role admin.
+    pub(crate) const ADMIN: u32 = 1 << 12;
+    /// Its first argument is a channel.
+    pub(crate) const CHANNEL: u32 = 1 << 13;
+    /// All its arguments are channels.
+    pub(crate) const CHANNELS: u32 = 1 << 14;
+    /// All its arguments are patterns of keys or channels.
+    pub(crate) const PATTERNS: u32 = 1 << 15;
+    /// Concerns the keys that match its option `MATCH`.
+    pub(crate) const MATCHES: u32 = 1 << 16;
 
     /// Their names in Redis.
-    const NAMES: [(u16, &'static str); 6] = [
+    const NAMES: [(u32, &'static str); 6] = [
         (Self::WRITES, "write"),
         (Self::READS, "readonly"),
         (Self::GROWS, "denyoom"),
@@ -137,7 +153,7 @@ pub(crate) struct Command {
     pub(crate) name: &'static str,
     /// How many arguments it has, with its name. A negative number means at least so many.
     pub(crate) arity: i8,
-    pub(crate) flags: u16,
+    pub(crate) flags: u32,
     pub(crate) keys: Keys,
     pub(crate) run: Run,
     /// The section of the documentation.
@@ -161,8 +177,36 @@ impl Command {
         BY_NAME.get(&*lower).copied()
     }
 
-    pub(crate) const fn has(&self, flag: u16) -> bool {
+    pub(crate) const fn has(&self, flag: u32) -> bool {
         self.flags & flag != 0
+    }
+
+    /// Whether a transaction may contain it.
+    pub(crate) const fn works_in_transactions(&self) -> bool {
+        use SessionCall::{Publish, Select, Wait};
+        matches!(self.run, Run::Data(_) | Run::Session(Publish | Select | Wait))
+    }
+
+    /// Whether a script may call it.
+    pub(crate) const fn works_in_scripts(&self) -> bool {
+        self.works_in_transactions() && !self.has(Flags::NO_SCRIPT)
+    }
+
+    /// The keys among these arguments whose content it returns or copies.
+    pub(crate) fn read_keys<'a>(&self, arguments: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
+        let first = self.has(Flags::READS | Flags::READS_FIRST);
+        let others = self.has(Flags::READS | Flags::READS_OTHERS);
+        let keys = self.keys.of(arguments).into_iter();
+        keys.take(if others { usize::MAX } else { 1 }).skip(usize::from(!first))
+    }
+
+    /// What it does to its key for the rules of a policy, even if it ends up setting or removing a value.
+    pub(crate) fn declared_write(&self) -> Option<OpKind> {
+        match self.call() {
+            ClientCall::Increment => Some(OpKind::Increment),
+            ClientCall::Expire if self.has(Flags::WRITES) => Some(OpKind::Expire),
+            _ => None,
+        }
     }
 
     /// Whether its replies have the form of messages.

@@ -6,11 +6,12 @@ use crate::adapters::resp::protocol::numbers::{parse_float, parse_integer};
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::Shared;
 use crate::domain::{
-    Access, Found, Key, KeyType, MemberOrder, MemberSlice, Role, Timestamp, Value, ValueKind,
+    Access, Found, Key, KeyType, MemberOrder, MemberSlice, OpKind, Timestamp, Value, ValueKind,
 };
 use crate::ports::Transaction;
 
 use super::command::{Command, Flags, Run};
+use super::permissions::check_access;
 use super::{databases, general};
 
 pub(crate) type Done = Result<(), CommandError>;
@@ -26,6 +27,8 @@ pub(crate) struct Context<'a> {
     pub(crate) is_waiting: bool,
     /// When scripts of this program are stopped, if there was one.
     pub(crate) scripts_end: Option<Instant>,
+    /// Whether the last command was undone because there was no room for its reply.
+    pub(crate) lacked_room: bool,
 }
 
 impl Context<'_> {
@@ -42,22 +45,29 @@ impl Context<'_> {
             Run::Session(call) => general::run_session_call(self, call, arguments),
             Run::Refused(reason) => Err(refused(command.name, reason)),
         });
-        let is_too_long = std::mem::take(&mut self.reply.is_too_long);
-        let result = if is_too_long { Err(CommandError::REPLY_TOO_LONG) } else { result };
+        self.lacked_room = !self.reply.reserve(0);
+        let fits = self.reply.refused.map_or(Ok(()), |no_room| Err(no_room.into()));
+        let result = self.data.check_writes().map_err(CommandError::from).and(fits).and(result);
         if can_be_undone {
             self.data.end(result.is_ok());
         }
         if let Err(error) = &result {
-            self.reply.bytes.truncate(begun);
+            self.reply.truncate(begun);
             self.reply.error(error);
         }
         result
     }
 
-    fn check(&self, command: &Command, arguments: &[&[u8]]) -> Done {
+    fn check(&mut self, command: &Command, arguments: &[&[u8]]) -> Done {
         check_arity(command, arguments.len())?;
-        if *self.access != Access::EVERYTHING {
-            check_access(self.access, self.db, command, arguments)?;
+        check_access(self.access, command, arguments)?;
+        if self.data.has_hooks() {
+            for name in command.read_keys(arguments) {
+                self.data.declare(OpKind::Get, &self.key(name)?)?;
+            }
+            if let Some(kind) = command.declared_write() {
+                self.data.declare(kind, &self.key(arguments[1])?)?;
+            }
         }
         if command.has(Flags::GROWS) {
             self.data.check_room()?;
@@ -156,31 +166,6 @@ pub(crate) fn check_arity(command: &Command, arguments: usize) -> Done {
     }
     let name = command.name;
     Err(format!("ERR wrong number of arguments for '{name}' command").into())
-}
-
-pub(crate) fn check_access(
-    access: &Access,
-    db: u32,
-    command: &Command,
-    arguments: &[&[u8]],
-) -> Done {
-    let role = if command.has(Flags::WRITES | Flags::SENDS) { Role::Write } else { Role::Read };
-    if !access.has(role) {
-        let (role, name) = (role.as_str(), command.name);
-        let text = format!("NOPERM '{name}' requires a token with the role {role} or higher");
-        return Err(text.into());
-    }
-    let is_covered =
-        |name: &&[u8]| databases::key(db, name).is_ok_and(|key| access.covers(key.as_bytes()));
-    if command.has(Flags::ALL_KEYS) && !access.covers(b"") {
-        return Err(CommandError::new(
-            "NOPERM this command concerns all keys, but the token covers only some",
-        ));
-    }
-    if command.keys.of(arguments).iter().all(is_covered) {
-        return Ok(());
-    }
-    Err(CommandError::KEY_NOT_COVERED)
 }
 
 pub(crate) fn refused(name: &str, reason: &str) -> CommandError {

@@ -1,20 +1,10 @@
-//! The numbered databases of Redis, as prefixes of keys.
+//! Keys in the numbered databases of Redis.
 //!
-//! Database 0 holds the keys that HTTP clients see, too. Keys of database n begin with a zero byte, `db`, the number and a zero
-//! byte, so database 0 leaves out all keys that begin with a zero byte and `db`.
+//! Database 0 holds the keys that HTTP clients see, too. It leaves out those that begin with the prefix of another database.
 
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::Key;
-
-/// How many there are.
-pub(crate) const DATABASES: u32 = 16;
-
-const OTHERS: &[u8] = b"\0db";
-
-/// What the keys of a database begin with.
-pub(crate) fn prefix(db: u32) -> Vec<u8> {
-    if db == 0 { Vec::new() } else { [OTHERS, db.to_string().as_bytes(), b"\0"].concat() }
-}
+pub(crate) use crate::domain::{DATABASES, database_prefix as prefix};
+use crate::domain::{Key, without_database};
 
 pub(crate) fn key(db: u32, name: &[u8]) -> Result<Key, CommandError> {
     if db == 0 || name.is_empty() {
@@ -26,7 +16,7 @@ pub(crate) fn key(db: u32, name: &[u8]) -> Result<Key, CommandError> {
 /// The name of a key in this database. `None` if it belongs to another one.
 pub(crate) fn name(db: u32, key: &Key) -> Option<&[u8]> {
     if db == 0 {
-        return Some(key.as_bytes()).filter(|name| !name.starts_with(OTHERS));
+        return Some(key.as_bytes()).filter(|name| without_database(name).len() == name.len());
     }
     key.as_bytes().strip_prefix(prefix(db).as_slice())
 }

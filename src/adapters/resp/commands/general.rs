@@ -37,7 +37,10 @@ pub(crate) fn run_session_call(c: &mut Context<'_>, call: SessionCall, a: &[&[u8
             c.reply.integer(0);
             Ok(())
         }
-        _ => Err(CommandError::new("ERR This command is not allowed in a transaction or a script")),
+        _ => {
+            let name = String::from_utf8_lossy(a[0]);
+            Err(format!("ERR '{name}' is not allowed in a transaction or a script").into())
+        }
     }
 }
 
@@ -50,7 +53,7 @@ fn select(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 /// In a transaction or a script, the message leaves when that takes effect. The reply counts the subscribers of the node that
 /// carries it out.
 fn publish(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let message = Message { channel: a[1].to_vec().into(), text: a[2].to_vec().into() };
+    let message = Message::new(a[1], a[2])?;
     c.reply.integer(c.server.subscribers.count(&message.channel).cast_signed());
     c.data.publish(message.encode());
     Ok(())

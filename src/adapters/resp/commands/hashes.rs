@@ -141,5 +141,5 @@ pub(crate) fn hscan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 }
 
 pub(crate) fn hrandfield(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    members::random_reply(c, a, KeyType::Map, ("WITHVALUES", push))
+    members::random_reply(c, a, KeyType::Map, "WITHVALUES", push)
 }

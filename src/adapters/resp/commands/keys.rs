@@ -172,9 +172,6 @@ pub(crate) fn copy(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     }
     let from = c.key(a[1])?;
     let to = databases::key(db, if moves { a[1] } else { a[2] })?;
-    if !c.access.covers(to.as_bytes()) {
-        return Err(CommandError::KEY_NOT_COVERED);
-    }
     if from == to {
         return Err(CommandError::new("ERR source and destination objects are the same"));
     }

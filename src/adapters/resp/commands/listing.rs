@@ -3,7 +3,7 @@
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
-use crate::adapters::resp::protocol::glob;
+use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::CommandError;
 use crate::domain::{Cursor, KeyPage};
 use crate::ports::Listing;
@@ -33,9 +33,9 @@ fn visit_keys(c: &mut Context<'_>, prefix: &[u8], mut visit: impl FnMut(&[u8]) -
 }
 
 pub(crate) fn keys(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let mut found = Vec::new();
-    visit_keys(c, glob::prefix(a[1]), |name| {
-        if glob::matches(a[1], name) {
+    let (pattern, mut found) = (Glob::new(a[1])?, Vec::new());
+    visit_keys(c, pattern.prefix(), |name| {
+        if pattern.matches(name) {
             found.push(name.to_vec());
         }
         false
@@ -81,39 +81,32 @@ pub(crate) fn flush(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => {}
         _ => return Err(CommandError::SYNTAX),
     }
-    let present = c.db;
-    let all = is(a[0], "flushall");
-    for db in 0..databases::DATABASES {
-        if db != present && !all {
-            continue;
-        }
-        c.db = db;
-        let mut names = Vec::new();
-        visit_keys(c, b"", |name| {
-            names.push(name.to_vec());
-            false
-        });
-        for name in names {
-            let key = c.key(&name)?;
-            c.data.remove(&key);
-        }
+    let is_all = is(a[0], "flushall");
+    let prefix = if is_all { Vec::new() } else { databases::prefix(c.db) };
+    let (mut keys, mut from) = (Vec::new(), Some(Cursor::default()));
+    while let Some(next) = from {
+        let page = c.data.list(&Listing { prefix: prefix.clone(), from: next, limit: PAGE });
+        keys.extend(page.keys);
+        from = page.next;
     }
-    c.db = present;
+    for key in keys.iter().filter(|key| is_all || databases::name(c.db, key).is_some()) {
+        c.data.remove(key);
+    }
     c.reply.ok();
     Ok(())
 }
 
 /// The options of a scan: a pattern, how many, and other words.
-pub(crate) struct ScanOptions<'a> {
+pub(crate) struct ScanOptions {
     pub(crate) cursor: u64,
-    pub(crate) pattern: Option<&'a [u8]>,
+    pattern: Option<Glob>,
     pub(crate) count: usize,
     pub(crate) key_type: Option<String>,
     pub(crate) without_values: bool,
 }
 
-impl<'a> ScanOptions<'a> {
-    pub(crate) fn parse(cursor: &[u8], options: &[&'a [u8]]) -> Result<Self, CommandError> {
+impl ScanOptions {
+    pub(crate) fn parse(cursor: &[u8], options: &[&[u8]]) -> Result<Self, CommandError> {
         let cursor = std::str::from_utf8(cursor).ok().and_then(|cursor| cursor.parse().ok());
         let cursor = cursor.ok_or(CommandError::new("ERR invalid cursor"))?;
         let (pattern, key_type) = (None, None);
@@ -126,7 +119,7 @@ impl<'a> ScanOptions<'a> {
             }
             let value = options.next().ok_or(CommandError::SYNTAX)?;
             if is(option, "MATCH") {
-                parsed.pattern = Some(value);
+                parsed.pattern = Some(Glob::new(value)?);
             } else if is(option, "COUNT") {
                 parsed.count = positive(value).map_err(|_| CommandError::NOT_AN_INTEGER)?;
                 if parsed.count == 0 {
@@ -142,14 +135,19 @@ impl<'a> ScanOptions<'a> {
     }
 
     pub(crate) fn matches(&self, text: &[u8]) -> bool {
-        self.pattern.is_none_or(|pattern| glob::matches(pattern, text))
+        self.pattern.as_ref().is_none_or(|pattern| pattern.matches(text))
+    }
+
+    /// What everything begins with that matches.
+    pub(crate) fn prefix(&self) -> &[u8] {
+        self.pattern.as_ref().map(Glob::prefix).unwrap_or_default()
     }
 }
 
 pub(crate) fn scan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let options = ScanOptions::parse(a[1], &a[2..])?;
     let db = c.db;
-    let prefix = options.pattern.map(glob::prefix).unwrap_or_default();
+    let prefix = options.prefix();
     let prefix = [&databases::prefix(db), prefix].concat();
     let list = |from, limit| {
         let mut page = c.data.list(&Listing { prefix: prefix.clone(), from, limit });

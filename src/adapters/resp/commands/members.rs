@@ -67,7 +67,8 @@ pub(crate) fn random_reply(
     c: &mut Context<'_>,
     a: &[&[u8]],
     wanted: KeyType,
-    (option, push): (&str, fn(&mut Reply, &Found)),
+    option: &str,
+    push: fn(&mut Reply, &Found),
 ) -> Done {
     let key = c.key(a[1])?;
     let Some(count) = a.get(2) else {
@@ -88,6 +89,9 @@ pub(crate) fn random_reply(
     let in_pairs = with_values && c.reply.is_resp3;
     c.reply.array(members.len() * if with_values && !in_pairs { 2 } else { 1 });
     for (member, found) in members {
+        if c.reply.refused.is_some() {
+            break;
+        }
         if in_pairs {
             c.reply.array(2);
         }

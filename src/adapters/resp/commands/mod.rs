@@ -21,6 +21,7 @@ pub(crate) mod keys;
 mod listing;
 mod lists;
 mod members;
+pub(crate) mod permissions;
 pub(crate) mod refused;
 mod scripting;
 mod sets;

@@ -98,7 +98,7 @@ pub(crate) fn spop(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 }
 
 pub(crate) fn srandmember(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    members::random_reply(c, a, KeyType::Set, ("", |_, _| {}))
+    members::random_reply(c, a, KeyType::Set, "", |_, _| {})
 }
 
 pub(crate) fn sscan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {

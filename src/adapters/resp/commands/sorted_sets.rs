@@ -2,7 +2,9 @@
 
 use crate::adapters::resp::protocol::numbers::parse_float;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::domain::{Found, Key, KeyType, MemberOrder, MemberPlace, MemberSlice, Score, Value};
+use crate::domain::{
+    Found, Key, KeyType, MemberOrder, MemberPlace, MemberSlice, OpKind, Score, Value,
+};
 
 use super::context::{Context, Done, index_range, integer, is};
 use super::members::{self, name};
@@ -59,6 +61,10 @@ pub(crate) fn zadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let parse = |pair: &[&[u8]]| Ok::<_, CommandError>((parse_score(pair[0])?, pair[1].to_vec()));
     let pairs = pairs.chunks_exact(2).map(parse).collect::<Result<Vec<_>, _>>()?;
     let key = c.key(a[1])?;
+    if incr {
+        c.data.declare(OpKind::Get, &key)?;
+        c.data.declare(OpKind::Increment, &key)?;
+    }
     c.has_type(&key, KeyType::SortedSet)?;
     let (mut added, mut changed, mut result) = (0, 0, None);
     for (mut score, name) in pairs {
@@ -394,5 +400,5 @@ pub(crate) fn zscan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 
 pub(crate) fn zrandmember(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let push = |reply: &mut Reply, found: &Found| reply.score(score_of(found));
-    members::random_reply(c, a, KeyType::SortedSet, ("WITHSCORES", push))
+    members::random_reply(c, a, KeyType::SortedSet, "WITHSCORES", push)
 }

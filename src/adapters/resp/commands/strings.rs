@@ -2,7 +2,7 @@
 
 use crate::adapters::resp::protocol::numbers::parse_float;
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::{Found, Key, KeyType, MAX_VALUE_BYTES, Timestamp};
+use crate::domain::{Found, Key, KeyType, MAX_VALUE_BYTES, OpKind, Timestamp};
 
 use super::context::{Context, Done, float, from_ms, index_range, integer, is, string_value};
 
@@ -85,6 +85,9 @@ pub(crate) fn set(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         return Err(CommandError::SYNTAX);
     }
     let key = c.key(a[1])?;
+    if returns_old {
+        c.data.declare(OpKind::Get, &key)?;
+    }
     let old = if returns_old { c.string(&key)? } else { None };
     if if_absent || if_present {
         let exists = c.data.key_type(&key).is_some();

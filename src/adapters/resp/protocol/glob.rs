@@ -1,81 +1,236 @@
-//! Patterns for keys and channels: `*`, `?`, `[abc]`, `[^a-c]`, and `\` before a character that stands for itself.
+//! `Glob`: patterns for keys and channels: `*`, `?`, `[abc]`, `[^a-c]`, and `\` before a character that stands for itself.
+//!
+//! Compiling takes time in proportion to the pattern, and a match in proportion to the text. The stars divide a pattern into
+//! segments. The first one must be at the beginning of the text, and the last one at its end. For each other one, the leftmost
+//! place is as good as any, so nothing is tried twice. Segments with `?` or `[...]` are found with the shift-and algorithm
+//! (Baeza-Yates and Gonnet, "A new approach to text searching", 1992).
 
-/// Whether a text has this pattern. Takes at most as many steps as the product of their lengths.
-pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut at, mut from) = (pattern, text);
-    // Behind the last star, and where the text that it stands for ends.
-    let mut retry: Option<(&[u8], &[u8])> = None;
-    loop {
-        match (at, from) {
-            ([b'*', rest @ ..], _) => {
-                retry = Some((rest, from));
-                at = rest;
-                continue;
-            }
-            ([], []) => return true,
-            (_, [byte, text @ ..]) => {
-                if let Some(rest) = matches_one(at, *byte) {
-                    (at, from) = (rest, text);
-                    continue;
+use std::ops::Range;
+
+use memchr::memmem;
+
+/// The longest pattern, in bytes.
+const MAX_BYTES: usize = 256 * 1_024;
+
+/// How many characters the inner segments with `?` or `[...]` may have together. Each takes one bit.
+const MAX_SEARCHED: usize = u128::BITS as usize;
+
+/// A compiled pattern.
+#[derive(Debug)]
+pub(crate) struct Glob {
+    /// One byte for each character of the pattern, without the stars. For `?` and `[...]` it is 0.
+    literal: Vec<u8>,
+    /// The characters that stand for several bytes, with their places in `literal`.
+    classes: Vec<(usize, Class)>,
+    /// At least one. Only the first and the last one can be empty.
+    segments: Vec<Segment>,
+    /// For each byte, the searched characters that match it. Empty if there are none.
+    masks: Vec<u128>,
+}
+
+/// What is between two stars.
+#[derive(Debug)]
+struct Segment {
+    /// Its part of `literal`.
+    places: Range<usize>,
+    /// Its part of `classes`.
+    classes: Range<usize>,
+    /// The bit of its first character in `masks`, if it is searched with them.
+    first_bit: usize,
+}
+
+/// A set of bytes.
+#[derive(Debug, Clone, Copy, Default)]
+struct Class([u128; 2]);
+
+/// Why a pattern is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidGlob {
+    #[error("a pattern can have at most {MAX_BYTES} bytes")]
+    TooLong,
+    #[error(
+        "the pattern is too complex: its parts between two * that contain ? or [...] can have at most {MAX_SEARCHED} characters together"
+    )]
+    TooComplex,
+}
+
+impl Glob {
+    pub(crate) fn new(pattern: &[u8]) -> Result<Self, InvalidGlob> {
+        if pattern.len() > MAX_BYTES {
+            return Err(InvalidGlob::TooLong);
+        }
+        let (literal, classes, segments, masks) = Default::default();
+        let mut glob = Self { literal, classes, segments, masks };
+        let mut rest = pattern;
+        while let [first, after @ ..] = rest {
+            rest = after;
+            match (first, after) {
+                (b'*', _) => glob.end_segment(false),
+                (b'?', _) => glob.push_class(Class([u128::MAX; 2])),
+                (b'[', _) => glob.push_class(Class::parse(&mut rest)),
+                (b'\\', [escaped, after @ ..]) => {
+                    glob.literal.push(*escaped);
+                    rest = after;
                 }
+                _ => glob.literal.push(*first),
             }
-            (_, []) => return false,
         }
-        let Some((rest, [_, longer @ ..])) = retry else { return false };
-        retry = Some((rest, longer));
-        (at, from) = (rest, longer);
+        glob.end_segment(true);
+        glob.fill_masks()?;
+        Ok(glob)
+    }
+
+    /// Whether a text has this pattern.
+    pub(crate) fn matches(&self, text: &[u8]) -> bool {
+        let [first, inner @ .., last] = self.segments.as_slice() else {
+            return self.segments.iter().all(|only| self.is_match(only, text));
+        };
+        let Some((beginning, rest)) = text.split_at_checked(first.places.len()) else {
+            return false;
+        };
+        let Some(middle) = rest.len().checked_sub(last.places.len()) else { return false };
+        let (middle, end) = rest.split_at(middle);
+        self.is_match(first, beginning)
+            && self.is_match(last, end)
+            && inner.iter().try_fold(middle, |rest, segment| self.skip(segment, rest)).is_some()
+    }
+
+    /// What every text with this pattern begins with.
+    pub(crate) fn prefix(&self) -> &[u8] {
+        let first_star = self.segments.first().map_or(0, |first| first.places.end);
+        let first_class = self.classes.first().map_or(usize::MAX, |(place, _)| *place);
+        self.literal.get(..first_star.min(first_class)).unwrap_or_default()
+    }
+
+    /// The memory that it takes, in bytes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        size_of::<Self>()
+            + self.literal.capacity()
+            + self.classes.capacity() * size_of::<(usize, Class)>()
+            + self.segments.capacity() * size_of::<Segment>()
+            + self.masks.capacity() * size_of::<u128>()
+    }
+
+    fn push_class(&mut self, class: Class) {
+        self.classes.push((self.literal.len(), class));
+        self.literal.push(0);
+    }
+
+    fn end_segment(&mut self, is_last: bool) {
+        let before = self.segments.last();
+        let places = before.map_or(0, |before| before.places.end)..self.literal.len();
+        let classes = before.map_or(0, |before| before.classes.end)..self.classes.len();
+        if !places.is_empty() || before.is_none() || is_last {
+            self.segments.push(Segment { places, classes, first_bit: 0 });
+        }
+    }
+
+    fn fill_masks(&mut self) -> Result<(), InvalidGlob> {
+        let [_, inner @ .., _] = self.segments.as_mut_slice() else { return Ok(()) };
+        let mut bit = 0;
+        for segment in inner.iter_mut().filter(|segment| !segment.classes.is_empty()) {
+            if bit + segment.places.len() > MAX_SEARCHED {
+                return Err(InvalidGlob::TooComplex);
+            }
+            self.masks.resize(256, 0);
+            segment.first_bit = bit;
+            for class in segment.characters(&self.literal, &self.classes) {
+                for (byte, mask) in (0..=u8::MAX).zip(&mut self.masks) {
+                    *mask |= u128::from(class.contains(byte)) << bit;
+                }
+                bit += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a segment matches all of this text.
+    fn is_match(&self, segment: &Segment, text: &[u8]) -> bool {
+        if segment.classes.is_empty() {
+            return self.literal.get(segment.places.clone()) == Some(text);
+        }
+        let characters = segment.characters(&self.literal, &self.classes);
+        text.len() == segment.places.len()
+            && characters.zip(text).all(|(class, byte)| class.contains(*byte))
+    }
+
+    /// What follows the first match of an inner segment in this text.
+    fn skip<'a>(&self, segment: &Segment, text: &'a [u8]) -> Option<&'a [u8]> {
+        let len = segment.places.len();
+        if text.len() < len {
+            return None;
+        }
+        if segment.classes.is_empty() {
+            let found = memmem::find(text, self.literal.get(segment.places.clone())?)?;
+            return text.get(found + len..);
+        }
+        let (first, last) = (1 << segment.first_bit, 1 << (segment.first_bit + len - 1));
+        let mut matched = 0_u128;
+        let end = text.iter().position(|byte| {
+            matched = (matched << 1 | first) & self.masks.get(usize::from(*byte)).unwrap_or(&0);
+            matched & last != 0
+        })?;
+        text.get(end + 1..)
     }
 }
 
-/// The pattern behind its first element, if that stands for this byte.
-fn matches_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
-    match pattern {
-        [b'?', rest @ ..] => Some(rest),
-        [b'\\', escaped, rest @ ..] => (*escaped == byte).then_some(rest),
-        [b'[', set @ ..] => {
-            let (is_inverse, mut set) = match set {
-                [b'^', set @ ..] => (true, set),
-                _ => (false, set),
+impl Segment {
+    /// The bytes that each of its characters stands for.
+    fn characters(&self, literal: &[u8], all: &[(usize, Class)]) -> impl Iterator<Item = Class> {
+        let mut classes = all.get(self.classes.clone()).unwrap_or_default().iter().peekable();
+        let bytes = literal.get(self.places.clone()).unwrap_or_default();
+        self.places.clone().zip(bytes).map(move |(place, byte)| {
+            let class = classes.next_if(|(at, _)| *at == place);
+            class.map_or_else(|| Class::default().with(*byte, *byte), |(_, class)| *class)
+        })
+    }
+}
+
+impl Class {
+    /// Takes what follows a `[`. As in Redis, a class without a `]` ends with the pattern.
+    fn parse(pattern: &mut &[u8]) -> Self {
+        let is_inverse = pattern.first() == Some(&b'^');
+        *pattern = pattern.get(usize::from(is_inverse)..).unwrap_or_default();
+        let mut class = Self::default();
+        loop {
+            (class, *pattern) = match *pattern {
+                [] => break,
+                [b']', rest @ ..] => {
+                    *pattern = rest;
+                    break;
+                }
+                [b'\\', escaped, rest @ ..] => (class.with(*escaped, *escaped), rest),
+                [from, b'-', to, rest @ ..] => (class.with(*from.min(to), *from.max(to)), rest),
+                [one, rest @ ..] => (class.with(*one, *one), rest),
             };
-            let mut is_in = false;
-            loop {
-                set = match set {
-                    // Like in Redis, a set without an end ends with the pattern.
-                    [] => break,
-                    [b']', rest @ ..] => {
-                        set = rest;
-                        break;
-                    }
-                    [b'\\', escaped, rest @ ..] => {
-                        is_in |= *escaped == byte;
-                        rest
-                    }
-                    [from, b'-', to, rest @ ..] => {
-                        is_in |= (*from.min(to)..=*from.max(to)).contains(&byte);
-                        rest
-                    }
-                    [one, rest @ ..] => {
-                        is_in |= *one == byte;
-                        rest
-                    }
-                };
-            }
-            (is_in != is_inverse).then_some(set)
         }
-        [one, rest @ ..] => (*one == byte).then_some(rest),
-        [] => None,
+        if is_inverse { Self(class.0.map(|bits| !bits)) } else { class }
     }
-}
 
-/// The text with which everything begins that has this pattern.
-pub(crate) fn prefix(pattern: &[u8]) -> &[u8] {
-    let end = pattern.iter().position(|byte| b"*?[\\".contains(byte));
-    pattern.get(..end.unwrap_or(pattern.len())).unwrap_or_default()
+    /// This class, and the bytes from `first` to `last`.
+    fn with(self, first: u8, last: u8) -> Self {
+        let from = |bit: u32| u128::MAX.checked_shl(bit).unwrap_or(0);
+        let (first, end) = (u32::from(first), u32::from(last) + 1);
+        let [low, high] = self.0;
+        Self([
+            low | from(first) & !from(end),
+            high | from(first.saturating_sub(128)) & !from(end.saturating_sub(128)),
+        ])
+    }
+
+    const fn contains(self, byte: u8) -> bool {
+        let [low, high] = self.0;
+        (if byte < 128 { low } else { high }) >> (byte % 128) & 1 == 1
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn matches(pattern: &str, text: &str) -> bool {
+        Glob::new(pattern.as_bytes()).unwrap().matches(text.as_bytes())
+    }
 
     #[test]
     fn patterns_match_as_in_redis() {
@@ -88,24 +243,80 @@ mod tests {
             ("h[a-c]", &["hb"], &["hd", "h-"]),
             ("h[c-a]", &["hb"], &["hd"]),
             (r"a\*", &["a*"], &["ab"]),
+            (r"a\", &[r"a\"], &["a"]),
             (r"[\]x]", &["]", "x"], &["\\"]),
             ("[a", &["a"], &["b"]),
+            ("[]", &[], &["", "a", "]"]),
+            ("[^a]?", &["é"], &["ab"]),
             ("", &[""], &["a"]),
         ] {
             for (texts, expected) in [(yes, true), (no, false)] {
                 for text in texts {
-                    let matches = matches(pattern.as_bytes(), text.as_bytes());
-                    assert_eq!(matches, expected, "{pattern} {text}");
+                    assert_eq!(matches(pattern, text), expected, "{pattern} {text}");
                 }
             }
         }
-        assert_eq!(prefix(b"user:*:x"), b"user:");
-        assert_eq!(prefix(b"user"), b"user");
     }
 
     #[test]
-    fn many_stars_do_not_take_for_ever() {
-        let pattern = "a*".repeat(100) + "b";
-        assert!(!matches(pattern.as_bytes(), "a".repeat(10_000).as_bytes()));
+    fn a_class_has_exactly_the_bytes_of_its_range() {
+        for (first, last) in [(0, 255), (0, 0), (5, 127), (127, 128), (128, 128), (200, 255)] {
+            let class = Class::default().with(first, last);
+            assert!((0..=255).filter(|byte| class.contains(*byte)).eq(first..=last));
+        }
+    }
+
+    /// All sequences of up to `len` of these words.
+    fn sequences(words: &[&'static str], len: usize) -> Vec<Vec<&'static str>> {
+        let mut all = vec![Vec::new()];
+        for _ in 0..len {
+            let longer =
+                all.iter().flat_map(|s| words.iter().map(move |w| [&s[..], &[*w]].concat()));
+            all = std::iter::once(Vec::new()).chain(longer).collect();
+        }
+        all
+    }
+
+    #[test]
+    fn every_short_pattern_matches_what_trying_every_way_does() {
+        fn tried(pattern: &[&str], text: &[&str]) -> bool {
+            match (pattern, text) {
+                ([], _) => text.is_empty(),
+                (["*", rest @ ..], _) => (0..=text.len()).any(|n| tried(rest, &text[n..])),
+                (_, []) => false,
+                ([one, rest @ ..], [byte, text @ ..]) => {
+                    (*one == "?" || one.contains(byte)) && tried(rest, text)
+                }
+            }
+        }
+        let texts = sequences(&["a", "b"], 5);
+        for pattern in sequences(&["*", "?", "a", "[b]"], 6) {
+            let glob = Glob::new(pattern.concat().as_bytes()).unwrap();
+            for text in &texts {
+                let matches = glob.matches(text.concat().as_bytes());
+                assert_eq!(matches, tried(&pattern, text), "{pattern:?} {text:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_prefix_ends_at_the_first_wildcard() {
+        for (pattern, prefix) in [
+            ("user:*:x", "user:"),
+            ("user", "user"),
+            ("a?b*", "a"),
+            (r"a\[1\]:*", "a[1]:"),
+            ("*", ""),
+        ] {
+            assert_eq!(Glob::new(pattern.as_bytes()).unwrap().prefix(), prefix.as_bytes());
+        }
+    }
+
+    #[test]
+    fn a_pattern_that_cannot_be_matched_in_linear_time_is_refused() {
+        let inner = |count| format!("*{}*", "?".repeat(count));
+        assert!(matches(&inner(128), &"a".repeat(128)) && !matches(&inner(128), &"a".repeat(127)));
+        assert_eq!(Glob::new(inner(129).as_bytes()).unwrap_err(), InvalidGlob::TooComplex);
+        assert_eq!(Glob::new(&vec![b'a'; MAX_BYTES + 1]).unwrap_err(), InvalidGlob::TooLong);
     }
 }

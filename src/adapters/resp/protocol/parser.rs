@@ -3,14 +3,21 @@
 //! A command is an array of strings, or a line for people who use telnet. Nothing is copied: the result is where each argument
 //! is in the buffer. The parser remembers how far it has come, so a long argument that arrives in many pieces is not looked
 //! at again and again. No memory is allocated for a declared length before the bytes arrive.
+//!
+//! A command that exceeds a limit is still read to its end, but not kept. So the client can finish sending it, gets an error, and
+//! keeps its connection.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
 use super::numbers::parse_integer;
+use super::reply::CommandError;
 
 /// The longest line, in bytes.
 const MAX_LINE_BYTES: usize = 64 * 1_024;
+
+/// The longest argument that the protocol allows, in bytes.
+const MAX_BULK_BYTES: usize = 512 << 20;
 
 /// Limits for a command.
 #[derive(Debug, Clone, Copy)]
@@ -25,6 +32,12 @@ impl Limits {
     /// For clients that still have to show their token.
     pub(crate) const UNKNOWN_CLIENT: Self =
         Self { arguments: 10, argument_bytes: 16 * 1_024, is_known: false };
+
+    /// A client without a token that exceeds a limit is disconnected, as in Redis.
+    fn check_known(self, what: &str) -> Result<(), ProtocolError> {
+        let unknown = || ProtocolError(format!("unauthenticated {what}").into());
+        self.is_known.then_some(()).ok_or_else(unknown)
+    }
 }
 
 /// The client does not follow the protocol. Nothing that follows can be understood, so the connection ends.
@@ -35,6 +48,17 @@ pub(crate) struct ProtocolError(Cow<'static, str>);
 /// The place of an argument in the buffer.
 pub(crate) type Argument = Range<usize>;
 
+/// A command that has arrived.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Parsed {
+    /// The places of its arguments. A command without any is to be ignored.
+    Arguments(Vec<Argument>),
+    /// Arguments that had to be copied, because a line has them in quotes.
+    Quoted(Vec<Vec<u8>>),
+    /// It was skipped, for this reason.
+    Refused(CommandError),
+}
+
 /// What has been parsed of a command.
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
@@ -42,11 +66,11 @@ pub(crate) struct Parser {
     at: usize,
     /// How many arguments are still to come, if the beginning was parsed.
     missing: Option<usize>,
-    /// The length of the next argument.
+    /// How much of the next argument is behind `at`, with its line end.
     next_bytes: Option<usize>,
     arguments: Vec<Argument>,
-    /// Arguments that had to be copied, because a line has them in quotes.
-    pub(crate) quoted: Option<Vec<Vec<u8>>>,
+    /// Why the command is skipped, if it is.
+    refused: Option<CommandError>,
 }
 
 impl Parser {
@@ -55,12 +79,30 @@ impl Parser {
         self.at
     }
 
-    /// The arguments of the next command; `None` if it is not complete. A command without arguments is to be ignored.
+    /// Whether a command has begun that is not complete.
+    pub(crate) const fn is_within_command(&self) -> bool {
+        self.missing.is_some()
+    }
+
+    /// Skips the rest of the command that has begun. Returns `false` if it is skipped already.
+    pub(crate) fn refuse(&mut self, reason: CommandError) -> bool {
+        let is_new = self.refused.is_none();
+        self.arguments = Vec::new();
+        self.refused.get_or_insert(reason);
+        is_new
+    }
+
+    /// If a command is being skipped: how many bytes the caller must remove from the beginning of the buffer.
+    pub(crate) fn take_skipped(&mut self) -> usize {
+        if self.refused.is_some() { std::mem::take(&mut self.at) } else { 0 }
+    }
+
+    /// The next command; `None` if it is not complete.
     pub(crate) fn next(
         &mut self,
         buffer: &[u8],
         limits: Limits,
-    ) -> Result<Option<Vec<Argument>>, ProtocolError> {
+    ) -> Result<Option<Parsed>, ProtocolError> {
         if self.missing.is_none() {
             match buffer.get(self.at) {
                 None => return Ok(None),
@@ -70,7 +112,9 @@ impl Parser {
                     let len = len.ok_or(ProtocolError("invalid multibulk length".into()))?;
                     let len = usize::try_from(len).unwrap_or_default();
                     if len > limits.arguments {
-                        return Err(too_long("multibulk length", limits));
+                        let max = limits.arguments;
+                        limits.check_known("multibulk length")?;
+                        self.refuse(format!("ERR the command has {len} arguments, more than the {max} allowed; split it").into());
                     }
                     self.missing = Some(len);
                 }
@@ -91,25 +135,33 @@ impl Parser {
                 }
                 let Some(len) = self.length(buffer, "bulk")? else { return Ok(None) };
                 let len = len.and_then(|len| usize::try_from(len).ok());
-                let len = len.filter(|len| *len <= limits.argument_bytes || !limits.is_known);
+                let len = len.filter(|len| *len <= MAX_BULK_BYTES || !limits.is_known);
                 let len = len.ok_or(ProtocolError("invalid bulk length".into()))?;
                 if len > limits.argument_bytes {
-                    return Err(too_long("bulk length", limits));
+                    let max = limits.argument_bytes;
+                    limits.check_known("bulk length")?;
+                    self.refuse(format!("ERR an argument has {len} bytes, more than the {max} allowed (max_body_bytes); to store longer values, raise max_value_bytes").into());
                 }
-                self.next_bytes = Some(len);
-                len
+                len + 2
             };
             let end = self.at + len;
-            if buffer.len() < end + 2 {
+            if buffer.len() < end {
+                if self.refused.is_some() {
+                    self.at = buffer.len();
+                }
+                self.next_bytes = Some(end - self.at);
                 return Ok(None);
             }
-            self.arguments.push(self.at..end);
-            self.at = end + 2;
+            if self.refused.is_none() {
+                self.arguments.push(self.at..end - 2);
+            }
+            self.at = end;
             self.next_bytes = None;
             self.missing = self.missing.map(|missing| missing - 1);
         }
         self.missing = None;
-        Ok(Some(std::mem::take(&mut self.arguments)))
+        let arguments = Parsed::Arguments(std::mem::take(&mut self.arguments));
+        Ok(Some(self.refused.take().map_or(arguments, Parsed::Refused)))
     }
 
     /// The number behind the next byte, up to the end of the line. `None` if the line is not complete, and within it if there is
@@ -131,7 +183,7 @@ impl Parser {
     }
 
     /// A command as a line: words separated by spaces, perhaps in quotes.
-    fn line(&mut self, buffer: &[u8]) -> Result<Option<Vec<Argument>>, ProtocolError> {
+    fn line(&mut self, buffer: &[u8]) -> Result<Option<Parsed>, ProtocolError> {
         let rest = buffer.get(self.at..).unwrap_or_default();
         let Some(end) = rest.iter().position(|byte| *byte == b'\n') else {
             if rest.len() > MAX_LINE_BYTES {
@@ -145,9 +197,7 @@ impl Parser {
         self.at += end + 1;
         if line.iter().any(|byte| b"\"'".contains(byte)) {
             let words = words(line).ok_or(ProtocolError("unbalanced quotes in request".into()))?;
-            let places = vec![0..0; words.len()];
-            self.quoted = Some(words);
-            return Ok(Some(places));
+            return Ok(Some(Parsed::Quoted(words)));
         }
         let (mut words, mut from) = (Vec::new(), 0);
         for word in line.split(u8::is_ascii_whitespace) {
@@ -156,13 +206,8 @@ impl Parser {
             }
             from += word.len() + 1;
         }
-        Ok(Some(words))
+        Ok(Some(Parsed::Arguments(words)))
     }
-}
-
-fn too_long(what: &str, limits: Limits) -> ProtocolError {
-    let text = if limits.is_known { "invalid" } else { "unauthenticated" };
-    ProtocolError(format!("{text} {what}").into())
 }
 
 /// The words of a line with quotes. Between double quotes, `\n`, `\r`, `\t`, `\b`, `\a` and `\xHH` stand for other bytes. `None` if
@@ -236,14 +281,20 @@ mod tests {
 
     /// The commands in a text that arrives in pieces of this length.
     fn parsed(text: &[u8], piece: usize, limits: Limits) -> Result<Vec<Vec<Vec<u8>>>, String> {
-        let (mut parser, mut commands) = (Parser::default(), Vec::new());
+        let (mut parser, mut commands, mut skipped) = (Parser::default(), Vec::new(), 0);
         for end in (piece..text.len()).step_by(piece).chain([text.len()]) {
-            let buffer = &text[..end];
+            skipped += parser.take_skipped();
+            let buffer = &text[skipped..end];
             while let Some(found) =
                 parser.next(buffer, limits).map_err(|error| error.to_string())?
             {
-                let arguments = found.iter().map(|place| buffer[place.clone()].to_vec());
-                commands.push(parser.quoted.take().unwrap_or_else(|| arguments.collect()));
+                commands.push(match found {
+                    Parsed::Arguments(all) => {
+                        all.into_iter().map(|at| buffer[at].to_vec()).collect()
+                    }
+                    Parsed::Quoted(words) => words,
+                    Parsed::Refused(_) => vec![b"refused".to_vec()],
+                });
             }
         }
         Ok(commands)
@@ -256,6 +307,16 @@ mod tests {
             &[&[b"GET", b"a"], &[b"PING", b"x"], &[], &[b"SET", b"a bA\n", b"c"], &[b""]];
         for piece in 1..text.len() {
             assert_eq!(parsed(text, piece, KNOWN).unwrap(), expected, "{piece}");
+        }
+    }
+
+    #[test]
+    fn a_command_that_exceeds_a_limit_is_skipped_however_it_arrives() {
+        let limits = Limits { arguments: 2, argument_bytes: 4, is_known: true };
+        let text = b"*2\r\n$6\r\nPING\r\n\r\n$1\r\na\r\nA\r\n*3\r\n$1\r\na\r\n$0\r\n\r\n$1\r\nc\r\n*1\r\n$4\r\nfour\r\n";
+        let expected: &[&[&[u8]]] = &[&[b"refused"], &[b"A"], &[b"refused"], &[b"four"]];
+        for piece in 1..text.len() {
+            assert_eq!(parsed(text, piece, limits).unwrap(), expected, "{piece}");
         }
     }
 

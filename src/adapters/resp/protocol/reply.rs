@@ -2,10 +2,14 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
+
 use crate::adapters::clients::errors::Code;
+use crate::adapters::clients::reply_budget::{NoRoom, ReplyBudget, Reservation, UNCOUNTED_BYTES};
 use crate::domain::{InvalidKey, Score};
 use crate::ports::{ClientError, Refusal};
 
+use super::glob::InvalidGlob;
 use super::numbers::float_text;
 
 /// Why a command was refused, as the client sees it: a code in capitals, and a sentence.
@@ -16,9 +20,6 @@ impl CommandError {
     pub(crate) const SYNTAX: Self = Self::new("ERR syntax error");
     pub(crate) const NOT_AN_INTEGER: Self =
         Self::new("ERR value is not an integer or out of range");
-    pub(crate) const KEY_NOT_COVERED: Self = Self::new("NOPERM the token does not cover this key");
-    pub(crate) const REPLY_TOO_LONG: Self =
-        Self::new("ERR the reply is too long; ask for less at once");
     pub(crate) const NOT_A_FLOAT: Self = Self::new("ERR value is not a valid float");
     pub(crate) const NO_SUCH_KEY: Self = Self::new("ERR no such key");
     pub(crate) const OUT_OF_RANGE: Self = Self::new("ERR index out of range");
@@ -56,6 +57,19 @@ impl From<InvalidKey> for CommandError {
     }
 }
 
+impl From<InvalidGlob> for CommandError {
+    fn from(error: InvalidGlob) -> Self {
+        format!("ERR {error}").into()
+    }
+}
+
+impl From<NoRoom> for CommandError {
+    fn from(error: NoRoom) -> Self {
+        let code = if error == NoRoom::Busy { "BUSY" } else { "ERR" };
+        format!("{code} {error}").into()
+    }
+}
+
 impl From<Refusal> for CommandError {
     fn from(refusal: Refusal) -> Self {
         match refusal {
@@ -89,21 +103,92 @@ impl From<ClientError> for CommandError {
     }
 }
 
-/// The maximum length of what is replied at once.
-const MAX_BYTES: usize = 256 << 20;
-
-/// A buffer for replies.
-#[derive(Debug, Default)]
+/// A buffer for replies. Its memory counts towards the budget for all.
+#[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) bytes: Vec<u8>,
-    /// Set when a string was left out, because there is no room for it.
-    pub(crate) is_too_long: bool,
+    /// Strings that are not in `bytes`, each with the place where it belongs.
+    shared: Vec<(usize, Bytes)>,
+    reservation: Reservation,
+    /// How long it may get, if it is for a node that has less room.
+    pub(crate) max_bytes: usize,
+    /// Set when a string was left out, because there is no room for it. Then the reply is invalid.
+    pub(crate) refused: Option<NoRoom>,
     pub(crate) is_resp3: bool,
 }
 
 impl Reply {
-    pub(crate) const fn new(is_resp3: bool) -> Self {
-        Self { bytes: Vec::new(), is_too_long: false, is_resp3 }
+    pub(crate) fn new(budget: &ReplyBudget, is_resp3: bool) -> Self {
+        Self {
+            bytes: Vec::new(),
+            shared: Vec::new(),
+            reservation: budget.reservation(),
+            max_bytes: usize::MAX,
+            refused: None,
+            is_resp3,
+        }
+    }
+
+    /// Whether there is room for what was written, and for so many more bytes. If not, the reply is [refused](Self::refused).
+    pub(crate) fn reserve(&mut self, more: usize) -> bool {
+        let bytes = self.bytes.len() + more;
+        if bytes > self.reservation.bytes() && self.refused.is_none() {
+            self.refused = self.reservation.grow_to(bytes).err();
+        }
+        if bytes > self.max_bytes {
+            self.refused.get_or_insert(NoRoom::Busy);
+        }
+        self.refused.is_none()
+    }
+
+    /// Counts what was written, even if there is no room.
+    pub(crate) fn count_memory(&mut self) {
+        self.reservation.set(self.bytes.len());
+    }
+
+    /// Removes what was written behind this place, and frees its memory.
+    pub(crate) fn truncate(&mut self, len: usize) {
+        self.bytes.truncate(len);
+        self.shared.retain(|(place, _)| *place < len);
+        if self.bytes.capacity() > 2 * len.max(UNCOUNTED_BYTES / 2) {
+            self.bytes.shrink_to_fit();
+        }
+        self.refused = None;
+        self.count_memory();
+    }
+
+    /// Appends replies that were written elsewhere. Long ones are not copied if that can be avoided.
+    pub(crate) fn append(&mut self, replies: Bytes) {
+        if self.bytes.is_empty() && replies.len() > UNCOUNTED_BYTES {
+            self.bytes = replies.into();
+        } else {
+            self.bytes.extend_from_slice(&replies);
+        }
+        self.count_memory();
+    }
+
+    /// How many bytes there are to send.
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len() + self.shared.iter().map(|(_, bytes)| bytes.len()).sum::<usize>()
+    }
+
+    /// What is to be sent, in order.
+    pub(crate) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+        let shared = self.shared.iter().map(|(place, bytes)| (*place, &**bytes));
+        let mut from = 0;
+        let pieces =
+            shared.chain([(self.bytes.len(), &[][..])]).flat_map(move |(place, shared)| {
+                [
+                    self.bytes.get(std::mem::replace(&mut from, place)..place).unwrap_or_default(),
+                    shared,
+                ]
+            });
+        pieces.filter(|piece| !piece.is_empty())
+    }
+
+    /// What was written, and the memory that is reserved for it.
+    pub(crate) fn into_parts(self) -> (Vec<u8>, Reservation) {
+        (self.bytes, self.reservation)
     }
 
     pub(crate) fn ok(&mut self) {
@@ -134,24 +219,47 @@ impl Reply {
 
     pub(crate) fn bulk(&mut self, bytes: impl AsRef<[u8]>) {
         let bytes = bytes.as_ref();
-        if self.bytes.len() + bytes.len() > MAX_BYTES {
-            self.is_too_long = true;
-            return;
+        if self.reserve(bytes.len()) {
+            self.short_bulk(bytes);
         }
+    }
+
+    /// A string that is written even if there is no room. The caller limits how many there are.
+    pub(crate) fn short_bulk(&mut self, bytes: impl AsRef<[u8]>) {
+        let bytes = bytes.as_ref();
         self.length(b'$', bytes.len());
         self.bytes.extend_from_slice(bytes);
         self.bytes.extend_from_slice(b"\r\n");
     }
 
+    /// A string that many clients get. A long one is not copied, and its owner has counted it.
+    pub(crate) fn shared_bulk(&mut self, bytes: &Bytes) {
+        if bytes.len() <= UNCOUNTED_BYTES {
+            return self.short_bulk(bytes);
+        }
+        self.length(b'$', bytes.len());
+        self.shared.push((self.bytes.len(), bytes.clone()));
+        self.bytes.extend_from_slice(b"\r\n");
+    }
+
     /// Text for people.
     pub(crate) fn verbatim(&mut self, text: &str) {
+        self.formatted(b"txt", text.as_bytes());
+    }
+
+    /// Text in a format whose name has three bytes.
+    pub(crate) fn formatted(&mut self, format: &[u8], text: &[u8]) {
         if !self.is_resp3 {
             return self.bulk(text);
         }
         self.length(b'=', text.len() + 4);
-        self.bytes.extend_from_slice(b"txt:");
-        self.bytes.extend_from_slice(text.as_bytes());
+        self.bytes.extend(format.iter().chain(b"   ").take(3).chain(b":"));
+        self.bytes.extend_from_slice(text);
         self.bytes.extend_from_slice(b"\r\n");
+    }
+
+    pub(crate) fn big_number(&mut self, digits: &str) {
+        if self.is_resp3 { self.line(b'(', digits.as_bytes()) } else { self.bulk(digits) }
     }
 
     pub(crate) fn optional(&mut self, bytes: Option<impl AsRef<[u8]>>) {
@@ -241,7 +349,7 @@ mod tests {
     use super::*;
 
     fn written(is_resp3: bool, write: impl FnOnce(&mut Reply)) -> String {
-        let mut reply = Reply::new(is_resp3);
+        let mut reply = Reply::new(&ReplyBudget::default(), is_resp3);
         write(&mut reply);
         String::from_utf8(reply.bytes).unwrap()
     }

@@ -9,7 +9,7 @@ use mlua::{Lua, Table, Variadic};
     reason = "it is in the range of the type"
 )]
 fn to_bits(number: f64) -> i32 {
-    (number.round().rem_euclid(4_294_967_296.0) as u32).cast_signed()
+    (number.round_ties_even().rem_euclid(4_294_967_296.0) as u32).cast_signed()
 }
 
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {

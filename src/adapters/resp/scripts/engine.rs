@@ -3,14 +3,16 @@
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
 use std::fmt::Write;
+use std::sync::Arc;
 use std::time::Instant;
 
-use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Value};
+use mlua::{Function, Lua, LuaOptions, RegistryKey, StdLib, Table, Value};
 use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use crate::adapters::resp::commands::command::{Command, Flags};
-use crate::adapters::resp::commands::context::{Context, check_arity};
+use crate::adapters::resp::commands::command::{Command, Flags, Run};
+use crate::adapters::resp::commands::context::{Context, check_arity, refused};
+use crate::adapters::resp::commands::permissions::check_access;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 
 use super::limits::{MAX_MEMORY, MAX_TIME, check_size, check_time, limit_time};
@@ -21,8 +23,15 @@ use super::{bits, json, msgpack, pack, values};
 /// How much of each argument of `redis.log` is logged.
 const LOGGED_BYTES: usize = 1_024;
 
+/// Errors of scripts are cut off at this length.
+const ERROR_BYTES: usize = 16 * 1_024;
+
 /// Scripts that clients have loaded are kept. Of those that were only run, the last ones.
 const KEPT_SCRIPTS: usize = 500;
+
+/// How long all scripts that are kept may be together, in bytes. Each counts [`SCRIPT_BYTES`] more than its text.
+const KEPT_BYTES: usize = 64 << 20;
+const SCRIPT_BYTES: usize = 256;
 
 /// The version of Redis that scripts and clients are told.
 pub(crate) const REDIS_VERSION: &str = "7.2.5";
@@ -37,11 +46,14 @@ struct State {
     scripts: HashMap<String, Script>,
     /// Those that were only run, the oldest first.
     unloaded: VecDeque<String>,
+    /// What the scripts count towards [`KEPT_BYTES`].
+    bytes: usize,
 }
 
 struct Script {
-    source: Vec<u8>,
-    compiled: Option<Function>,
+    source: Arc<[u8]>,
+    /// Not a `Function`, because Rust can refer to only 8,000 values of Lua directly.
+    compiled: Option<RegistryKey>,
 }
 
 struct Engine {
@@ -75,7 +87,14 @@ impl Scripts {
     pub(crate) fn load(&self, source: &[u8]) -> Result<String, CommandError> {
         let mut state = self.0.lock();
         let sha = sha1(source);
-        state.compile(&sha, source, Instant::now() + MAX_TIME)?;
+        let compiled = state.compile(&sha, source, Instant::now() + MAX_TIME).map(drop);
+        state.free_memory();
+        compiled?;
+        if !state.scripts.contains_key(&sha) {
+            return Err(CommandError::new(
+                "OOM the loaded scripts exceed 64 MiB; pass values as arguments instead of loading a script for each, and call SCRIPT FLUSH",
+            ));
+        }
         state.unloaded.retain(|known| *known != sha);
         Ok(sha)
     }
@@ -95,61 +114,85 @@ impl Scripts {
     /// Runs a script and writes its result.
     pub(crate) fn run(&self, c: &mut Context<'_>, call: &Call<'_>) -> Result<(), CommandError> {
         let mut state = self.0.lock();
-        let no_script = CommandError::new("NOSCRIPT No matching script. Please use EVAL.");
-        let source = match (state.scripts.get(&call.sha), call.source) {
-            (Some(known), _) => known.source.clone(),
-            (None, Some(source)) => {
-                state.unloaded.push_back(call.sha.clone());
-                if state.unloaded.len() > KEPT_SCRIPTS
-                    && let Some(oldest) = state.unloaded.pop_front()
-                {
-                    state.scripts.remove(&oldest);
-                }
-                source.to_vec()
-            }
-            (None, None) => return Err(no_script),
-        };
-        let script = state.compile(&call.sha, &source, deadline(c))?;
-        let State { engine: Some(engine), .. } = &*state else { return Err(no_script) };
-        let flags = Shebang::of(&source)?;
-        let is_read_only = call.is_read_only || flags.is_read_only;
-        let result = engine.run(c, call, &script, is_read_only);
-        let is_half_full = || engine.lua.used_memory() > MAX_MEMORY / 2;
-        if is_half_full() && (engine.lua.gc_collect().is_err() || is_half_full()) {
-            state.engine = None;
-            state.scripts.values_mut().for_each(|script| script.compiled = None);
-        }
+        let result = state.run(c, call);
+        state.free_memory();
         result
     }
 }
 
 impl State {
+    fn run(&mut self, c: &mut Context<'_>, call: &Call<'_>) -> Result<(), CommandError> {
+        let known = self.scripts.get(&call.sha).map(|known| Arc::clone(&known.source));
+        let source = known.as_deref().or(call.source);
+        let source =
+            source.ok_or(CommandError::new("NOSCRIPT No matching script. Please use EVAL."))?;
+        let script = self.compile(&call.sha, source, deadline(c))?;
+        let is_read_only = call.is_read_only || Shebang::of(source)?.is_read_only;
+        self.engine()?.run(c, call, &script, is_read_only)
+    }
+
+    fn engine(&mut self) -> Result<&Engine, CommandError> {
+        let failed = |error| CommandError::from(format!("ERR Lua does not start: {error}"));
+        match &mut self.engine {
+            Some(engine) => Ok(engine),
+            none => Ok(none.insert(Engine::new().map_err(failed)?)),
+        }
+    }
+
+    /// Compiles a script, and remembers it if there is room.
     fn compile(
         &mut self,
         sha: &str,
         source: &[u8],
         deadline: Instant,
     ) -> Result<Function, CommandError> {
-        if let Some(Script { compiled: Some(compiled), .. }) = self.scripts.get(sha) {
-            return Ok(compiled.clone());
+        let failed = |error: mlua::Error| {
+            let text = one_line(&error.to_string());
+            CommandError::from(format!("ERR Error compiling script (new function): {text}"))
+        };
+        if let Some(Script { compiled: Some(compiled), .. }) = self.scripts.get(sha)
+            && let Some(engine) = &self.engine
+        {
+            return engine.lua.registry_value(compiled).map_err(failed);
         }
-        if self.engine.is_none() {
-            let failed =
-                |error: mlua::Error| CommandError::from(format!("ERR Lua does not start: {error}"));
-            self.engine = Some(Engine::new().map_err(failed)?);
-        }
-        let Some(engine) = &self.engine else { return Err(CommandError::SYNTAX) };
         Shebang::of(source)?;
         // A comment instead of the first line, so that line numbers stay.
         let text =
             if source.starts_with(b"#!") { [b"--", source].concat() } else { source.to_vec() };
-        let compiled = engine.compile(&text, deadline).map_err(|error| {
-            let text = one_line(&error.to_string());
-            CommandError::from(format!("ERR Error compiling script (new function): {text}"))
-        })?;
-        let script = Script { source: source.to_vec(), compiled: Some(compiled.clone()) };
-        self.scripts.insert(sha.to_owned(), script);
+        let engine = self.engine()?;
+        let compiled = engine.compile(&text, deadline).map_err(failed)?;
+        let kept = Some(engine.lua.create_registry_value(&compiled).map_err(failed)?);
+        if let Some(known) = self.scripts.get_mut(sha) {
+            known.compiled = kept;
+        } else if self.make_room(source.len() + SCRIPT_BYTES) {
+            self.bytes += source.len() + SCRIPT_BYTES;
+            self.unloaded.push_back(sha.to_owned());
+            let script = Script { source: source.into(), compiled: kept };
+            self.scripts.insert(sha.to_owned(), script);
+        }
         Ok(compiled)
+    }
+
+    /// Forgets scripts that were only run, until another one fits. Returns whether it does.
+    fn make_room(&mut self, bytes: usize) -> bool {
+        while self.unloaded.len() >= KEPT_SCRIPTS || self.bytes + bytes > KEPT_BYTES {
+            let Some(oldest) = self.unloaded.pop_front() else { return false };
+            if let Some(script) = self.scripts.remove(&oldest) {
+                self.bytes -= script.source.len() + SCRIPT_BYTES;
+            }
+        }
+        true
+    }
+
+    /// Leaves at least three quarters of the memory to the next script. If compiled scripts take more, Lua starts again.
+    fn free_memory(&mut self) {
+        let Some(Engine { lua, .. }) = &self.engine else { return };
+        if lua.used_memory() > MAX_MEMORY / 4
+            && (lua.gc_collect().is_err() || lua.used_memory() > MAX_MEMORY / 5)
+        {
+            self.scripts.values_mut().for_each(|script| script.compiled = None);
+            self.engine = None;
+        }
     }
 }
 
@@ -203,16 +246,15 @@ impl Engine {
         ours.raw_set("struct", pack::library(&lua)?)?;
         ours.raw_set("version", REDIS_VERSION)?;
         ours.raw_set("version_number", REDIS_VERSION_NUMBER)?;
-        let sha1hex = |lua: &Lua, text: mlua::LuaString| {
-            check_time(lua)?;
-            Ok(sha1(&text.as_bytes()))
-        };
+        let sha1hex = |_: &Lua, text: mlua::LuaString| Ok(sha1(&text.as_bytes()));
         ours.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
         ours.raw_set("search", lua.create_function(search)?)?;
         ours.raw_set("search_text", lua.create_function(search_text)?)?;
-        ours.raw_set("check_time", lua.create_function(|lua, ()| check_time(lua))?)?;
-        let knows = |_: &Lua, name: String| Ok(Command::find(name.as_bytes()).is_some());
-        ours.raw_set("knows", lua.create_function(knows)?)?;
+        ours.raw_set("check_size", lua.create_function(|_, bytes| check_size(bytes))?)?;
+        let error_text =
+            |_: &Lua, error: Value| Ok(error.as_error().map(|error| one_line(&error.to_string())));
+        ours.raw_set("current_line", lua.create_function(|lua, ()| Ok(current_line(lua)))?)?;
+        ours.raw_set("error_text", lua.create_function(error_text)?)?;
         let use_resp3 = |lua: &Lua, is_resp3: bool| {
             lua.set_app_data(UsesResp3(is_resp3));
             Ok(())
@@ -228,8 +270,9 @@ impl Engine {
             tracing::debug!(level, text, "script");
             Ok(())
         };
+        ours.raw_set("log", lua.create_function(log)?)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
-        let (compile, run) = prelude.call((ours, lua.create_function(log)?))?;
+        let (compile, run) = prelude.call(ours)?;
         Ok(Self { lua, compile, run })
     }
 
@@ -251,7 +294,8 @@ impl Engine {
         script: &Function,
         is_read_only: bool,
     ) -> Result<(), CommandError> {
-        let outer = std::mem::replace(&mut c.reply, Reply::new(false));
+        let inner = Reply::new(&c.server.reply_budget, false);
+        let outer = std::mem::replace(&mut c.reply, inner);
         let db = c.db;
         self.lua.set_app_data(UsesResp3(false));
         c.data.begin();
@@ -262,14 +306,15 @@ impl Engine {
         let result = match result {
             Ok((true, value)) => ResultWriter::new(&self.lua, &mut c.reply).write(&value, 0),
             Ok((false, error)) => {
-                let is_stopped =
-                    is_out_of_memory(&format!("{error:?}")) || check_time(&self.lua).is_err();
-                Err(ResultError { error: failure(&error, &call.sha), is_stopped })
+                let error = failure(&error, &call.sha);
+                let is_stopped = is_out_of_memory(&error.0) || check_time(&self.lua).is_err();
+                Err(ResultError { error, is_stopped })
             }
             Err(error) => Err(error.into()),
         };
         // As in Redis, what a script has written before an error stays. But if it was stopped, nothing does.
-        c.data.end(!result.as_ref().is_err_and(|failed| failed.is_stopped));
+        let is_stopped = result.as_ref().is_err_and(|failed| failed.is_stopped);
+        c.data.end(!is_stopped && c.reply.reserve(0));
         result.map_err(|failed| failed.error)
     }
 
@@ -281,17 +326,24 @@ impl Engine {
         is_read_only: bool,
     ) -> mlua::Result<(bool, Value)> {
         let strings = |all: &[&[u8]]| {
-            let strings = all.iter().map(|text| self.lua.create_string(text));
-            self.lua.create_sequence_from(strings.collect::<mlua::Result<Vec<_>>>()?)
+            let table = self.lua.create_table_with_capacity(all.len(), 0)?;
+            for text in all {
+                // Strings with the same hash make Lua slow.
+                check_time(&self.lua)?;
+                table.raw_push(self.lua.create_string(text)?)?;
+            }
+            Ok::<_, mlua::Error>(table)
         };
-        let (keys, arguments) = (strings(call.keys)?, strings(call.arguments)?);
         limit_time(&self.lua, deadline(c))?;
+        let (keys, arguments) = (strings(call.keys)?, strings(call.arguments)?);
         let c = RefCell::new(c);
         self.lua.scope(|scope| {
-            let execute = scope.create_function_mut(|lua, arguments: MultiValue| {
-                let mut c = c.borrow_mut();
-                execute(lua, &mut c, &arguments, is_read_only)
-            })?;
+            let execute = scope.create_function(
+                |lua, (is_check, count, arguments): (bool, usize, Table)| {
+                    let mut c = c.try_borrow_mut().map_err(mlua::Error::runtime)?;
+                    execute(lua, &mut c, &arguments, count, is_check, is_read_only)
+                },
+            )?;
             self.run.call((execute, keys, arguments, script))
         })
     }
@@ -302,75 +354,126 @@ fn deadline(c: &mut Context<'_>) -> Instant {
     *c.scripts_end.get_or_insert_with(|| Instant::now() + MAX_TIME)
 }
 
-/// Carries out a command that a script has called. An error is a table with the field `err`.
+/// Executes a command that a script has called. With `is_check`, it only returns whether the client's token allows it. An error
+/// is a table with the field `err`.
 fn execute(
     lua: &Lua,
     c: &mut Context<'_>,
-    arguments: &MultiValue,
+    arguments: &Table,
+    count: usize,
+    is_check: bool,
     is_read_only: bool,
 ) -> mlua::Result<Value> {
-    let refused = |text: &str| {
+    let error = |text: &str| {
         let error = lua.create_table()?;
         error.raw_set("err", text)?;
         Ok(Value::Table(error))
     };
-    check_time(lua)?;
-    let strings = arguments.iter().filter_map(Value::as_string);
-    check_size(strings.map(|text| text.as_bytes().len()).fold(0, usize::saturating_add))?;
-    let mut texts = Vec::with_capacity(arguments.len());
-    for argument in arguments {
-        texts.push(match argument {
+    let (mut texts, mut bytes) = (Vec::with_capacity(count), 0);
+    for place in 1..=count {
+        let text = match arguments.raw_get(place)? {
             Value::String(text) => text.as_bytes().to_vec(),
             Value::Integer(number) => number.to_string().into_bytes(),
-            Value::Number(number) => values::number_text(*number).into_bytes(),
-            _ => return refused("ERR Lua redis lib command arguments must be strings or integers"),
-        });
+            Value::Number(number) => values::number_text(number).into_bytes(),
+            _ => return error("ERR Lua redis lib command arguments must be strings or integers"),
+        };
+        bytes += text.len();
+        check_size(bytes)?;
+        texts.push(text);
     }
     let Some(name) = texts.first() else {
-        return refused("ERR Please specify at least one argument for this redis.call() call");
+        return error("ERR Please specify at least one argument for this redis.call() call");
     };
     let Some(command) = Command::find(name) else {
-        return refused("ERR Unknown Redis command called from script");
+        if is_check {
+            return error("ERR Invalid command passed to redis.acl_check_cmd()");
+        }
+        let name = String::from_utf8_lossy(name.get(..128).unwrap_or(name));
+        return error(&format!("ERR Unknown Redis command called from script: '{name}'"));
     };
-    if command.has(Flags::NO_SCRIPT) {
-        return refused("ERR This Redis command is not allowed from script");
-    }
-    if check_arity(command, texts.len()).is_err() {
-        return refused("ERR Wrong number of args calling Redis command from script");
-    }
-    if is_read_only && command.has(Flags::WRITES) {
-        return refused("ERR Write commands are not allowed from read-only scripts.");
-    }
     let slices: Vec<&[u8]> = texts.iter().map(Vec::as_slice).collect();
-    c.reply.bytes.clear();
+    if is_check {
+        return Ok(Value::Boolean(check_access(c.access, command, &slices).is_ok()));
+    }
+    if let Err(refusal) = check_callable(command, slices.len(), is_read_only) {
+        return error(&refusal.0);
+    }
+    c.reply.truncate(0);
     c.reply.is_resp3 = UsesResp3::of(lua).0;
     c.execute(command, &slices).ok();
     let (value, _) = values::to_lua(lua, &c.reply.bytes)?;
     Ok(value)
 }
 
+/// Checks whether a script may call this command. The errors begin like those of Redis.
+fn check_callable(
+    command: &Command,
+    arguments: usize,
+    is_read_only: bool,
+) -> Result<(), CommandError> {
+    let name = command.name;
+    if let Run::Refused(reason) = command.run {
+        return Err(refused(name, reason));
+    }
+    if !command.works_in_scripts() {
+        let reason = match command.group {
+            "scripting" => "scripts cannot run or manage scripts",
+            "transactions" => "a script is a transaction already",
+            _ => "it concerns a connection or one node; send it directly",
+        };
+        let text = format!("ERR This Redis command is not allowed from script: '{name}': {reason}");
+        return Err(text.into());
+    }
+    if check_arity(command, arguments).is_err() {
+        let text = format!("ERR Wrong number of args calling Redis command from script: '{name}'");
+        return Err(text.into());
+    }
+    if is_read_only && command.has(Flags::WRITES) {
+        // Scripts compare this text, so it cannot name the command.
+        return Err(CommandError::new(
+            "ERR Write commands are not allowed from read-only scripts.",
+        ));
+    }
+    Ok(())
+}
+
 /// What the client is told of an error that ended a script.
 fn failure(error: &Value, sha: &str) -> CommandError {
     let text = match error {
         Value::Table(table) => match table.raw_get::<Value>("err") {
-            Ok(Value::String(text)) => text.to_string_lossy(),
+            Ok(Value::String(text)) => shortened(&text),
             _ => "ERR unknown error".to_owned(),
         },
-        Value::String(text) => format!("ERR {}", text.to_string_lossy()),
+        Value::String(text) => format!("ERR {}", shortened(text)),
         Value::Error(error) => format!("ERR {}", one_line(&error.to_string())),
-        other => format!("ERR {other:?}"),
+        Value::Integer(number) => format!("ERR {number}"),
+        Value::Number(number) => format!("ERR {number}"),
+        other => format!("ERR the script raised a value of type {}", other.type_name()),
     };
     let line = text.split("user_script:").nth(1).and_then(|rest| rest.split(':').next());
-    let line = line.filter(|line| line.parse::<u32>().is_ok()).unwrap_or("1").to_owned();
+    let of_command = error.as_table().and_then(|table| table.raw_get::<u32>("line").ok());
+    let line = of_command.or_else(|| line?.parse().ok()).unwrap_or(1);
     format!("{text} script: {sha}, on @user_script:{line}.").into()
 }
 
+/// The line of the script that has called `redis.call`. `None` if it was called from a library.
+#[expect(clippy::redundant_closure_for_method_calls, reason = "the method is not general enough")]
+fn current_line(lua: &Lua) -> Option<usize> {
+    lua.inspect_stack(2, |caller| caller.current_line()).flatten()
+}
+
+/// The text of an error or a status.
+pub(super) fn shortened(text: &mlua::LuaString) -> String {
+    let bytes = text.as_bytes();
+    String::from_utf8_lossy(bytes.get(..ERROR_BYTES).unwrap_or(&bytes)).into_owned()
+}
+
 fn is_out_of_memory(error: &str) -> bool {
-    error.contains("not enough memory") || error.contains("MemoryError")
+    error.contains("not enough memory")
 }
 
 /// Errors of Lua have a stack trace behind their first line.
 pub(super) fn one_line(text: &str) -> String {
     let text = text.strip_prefix("runtime error: ").unwrap_or(text);
-    text.lines().next().unwrap_or_default().to_owned()
+    text.lines().next().unwrap_or_default().chars().take(ERROR_BYTES).collect()
 }

@@ -7,8 +7,11 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 
 use super::limits::{check_size, check_time};
 
-/// How deep a table may be nested.
-const MAX_DEPTH: usize = 1_000;
+/// How deep a table may be nested. Each level takes room on the stack of the thread. `serde_json` reads as many.
+const MAX_DEPTH: usize = 128;
+
+/// The limits are checked after so many bytes of a string.
+const CHECKED_BYTES: usize = 4_096;
 
 /// Numbers have this many digits.
 const DIGITS: usize = 14;
@@ -19,7 +22,6 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     library.raw_set(
         "encode",
         lua.create_function(|lua, value: Value| {
-            check_time(lua)?;
             let mut text = Vec::new();
             encode(lua, &value, &mut text, 1)?;
             lua.create_string(text)
@@ -28,7 +30,6 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     library.raw_set(
         "decode",
         lua.create_function(|lua, text: LuaString| {
-            check_time(lua)?;
             let text = text.as_bytes();
             let mut json = serde_json::Deserializer::from_slice(&text);
             let value = Decoder(lua).deserialize(&mut json);
@@ -123,11 +124,12 @@ impl<'de> Visitor<'de> for Decoder<'_> {
 }
 
 fn encode(lua: &Lua, value: &Value, text: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
+    check_time(lua)?;
     match value {
         Value::Nil => text.extend_from_slice(b"null"),
         value if value.is_null() => text.extend_from_slice(b"null"),
         Value::Boolean(is_true) => text.extend_from_slice(is_true.to_string().as_bytes()),
-        Value::Integer(number) => text.extend_from_slice(number.to_string().as_bytes()),
+        Value::Integer(number) => text.extend_from_slice(whole(*number).as_bytes()),
         Value::Number(number) if number.is_finite() => {
             text.extend_from_slice(shortened(*number).as_bytes());
         }
@@ -136,7 +138,7 @@ fn encode(lua: &Lua, value: &Value, text: &mut Vec<u8>, depth: usize) -> mlua::R
                 "Cannot serialise number: must not be NaN or Infinity",
             ));
         }
-        Value::String(string) => encode_string(&string.as_bytes(), text)?,
+        Value::String(string) => encode_string(lua, &string.as_bytes(), text)?,
         Value::Table(table) => return encode_table(lua, table, text, depth),
         other => {
             let kind = other.type_name();
@@ -149,12 +151,14 @@ fn encode(lua: &Lua, value: &Value, text: &mut Vec<u8>, depth: usize) -> mlua::R
 }
 
 fn encode_table(lua: &Lua, table: &Table, text: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
-    check_time(lua)?;
     if depth > MAX_DEPTH {
         let message = format!("Cannot serialise, excessive depth ({depth})");
         return Err(mlua::Error::runtime(message));
     }
-    if let Some(len) = array_len(table)? {
+    if let Some((count, len)) = array_shape(table)? {
+        if len > 10 && len > 2 * count {
+            return Err(mlua::Error::runtime("Cannot serialise table: excessively sparse array"));
+        }
         text.push(b'[');
         for place in 1..=len {
             if place > 1 {
@@ -173,9 +177,9 @@ fn encode_table(lua: &Lua, table: &Table, text: &mut Vec<u8>, depth: usize) -> m
             text.push(b',');
         }
         match name {
-            Value::String(name) => encode_string(&name.as_bytes(), text)?,
-            Value::Integer(name) => encode_string(name.to_string().as_bytes(), text)?,
-            Value::Number(name) => encode_string(shortened(name).as_bytes(), text)?,
+            Value::String(name) => encode_string(lua, &name.as_bytes(), text)?,
+            Value::Integer(name) => encode_string(lua, whole(name).as_bytes(), text)?,
+            Value::Number(name) => encode_string(lua, shortened(name).as_bytes(), text)?,
             _ => {
                 let message = "Cannot serialise table: table key must be a number or string";
                 return Err(mlua::Error::runtime(message));
@@ -188,8 +192,8 @@ fn encode_table(lua: &Lua, table: &Table, text: &mut Vec<u8>, depth: usize) -> m
     Ok(())
 }
 
-/// The length of a table that has only positive whole numbers as keys. `None` if it is something else, or empty.
-pub(super) fn array_len(table: &Table) -> mlua::Result<Option<usize>> {
+/// The number of keys and the largest one, if all are positive whole numbers. `None` if the table has others, or is empty.
+pub(super) fn array_shape(table: &Table) -> mlua::Result<Option<(usize, usize)>> {
     let (mut count, mut largest) = (0_usize, 0_usize);
     for pair in table.pairs::<Value, Value>() {
         let place = match pair?.0 {
@@ -207,16 +211,16 @@ pub(super) fn array_len(table: &Table) -> mlua::Result<Option<usize>> {
         let Some(place) = place.filter(|place| *place > 0) else { return Ok(None) };
         (count, largest) = (count + 1, largest.max(place));
     }
-    if largest > 10 && largest > 2 * count {
-        return Err(mlua::Error::runtime("Cannot serialise table: excessively sparse array"));
-    }
-    Ok((count > 0).then_some(largest))
+    Ok((count > 0).then_some((count, largest)))
 }
 
-fn encode_string(string: &[u8], text: &mut Vec<u8>) -> mlua::Result<()> {
+fn encode_string(lua: &Lua, string: &[u8], text: &mut Vec<u8>) -> mlua::Result<()> {
     text.push(b'"');
-    for byte in string {
-        check_size(text.len())?;
+    for (count, byte) in (1_usize..).zip(string) {
+        if count.is_multiple_of(CHECKED_BYTES) {
+            check_time(lua)?;
+            check_size(text.len())?;
+        }
         match byte {
             b'"' => text.extend_from_slice(b"\\\""),
             b'\\' => text.extend_from_slice(b"\\\\"),
@@ -234,6 +238,12 @@ fn encode_string(string: &[u8], text: &mut Vec<u8>) -> mlua::Result<()> {
     Ok(())
 }
 
+/// Long whole numbers lose digits, as in Redis.
+#[expect(clippy::cast_precision_loss, reason = "in Lua, it is such a number")]
+fn whole(number: i64) -> String {
+    shortened(number as f64)
+}
+
 /// As `%.14g` writes it.
 fn shortened(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < 1e14 {
@@ -241,7 +251,7 @@ fn shortened(number: f64) -> String {
     }
     let precision = DIGITS - 1;
     let rounded: f64 = format!("{number:.precision$e}").parse().unwrap_or(number);
-    if (1e-5..1e14).contains(&number.abs()) {
+    if (1e-4..1e14).contains(&rounded.abs()) {
         return rounded.to_string();
     }
     let text = format!("{rounded:e}");

@@ -1,48 +1,63 @@
 //! The limits of scripts.
 //!
-//! Lua counts its own instructions and memory, but not those of functions that are written in Rust or C. And a table can
-//! contain the same table or string many times, so a small one can describe an endless text. So each function that walks a
-//! table or builds a text checks both limits as it goes, and builds no copy outside of Lua other than that text.
+//! Lua cannot be interrupted within an instruction or a library function. So the time is checked between them, after every
+//! function and every few instructions.
+//!
+//! Lua counts its own memory, but not that of functions that are written in Rust. And a table can contain the same table or
+//! string many times, so a small one can describe an endless text. So each function that walks a table or builds a text checks
+//! both limits as it goes, and builds no copy outside of Lua other than that text.
 
 use std::time::{Duration, Instant};
 
 use mlua::{HookTriggers, Lua, VmState};
 
-/// How long the scripts of a program may run together. All other programs of the cluster wait for them.
-pub(super) const MAX_TIME: Duration = Duration::from_secs(2);
+/// How long the scripts of a program may run together. All other programs of the cluster wait for them. The fuzzer writes many
+/// endless loops, and should not spend its time in them.
+pub(super) const MAX_TIME: Duration = Duration::from_millis(if cfg!(fuzzing) { 50 } else { 2_000 });
 
 /// How much memory all scripts may use together. Each text or result that is built outside of Lua has the same limit.
 pub(super) const MAX_MEMORY: usize = 64 << 20;
 
-/// How often the time is checked. One instruction can take milliseconds, if it copies a long string.
-const CHECKED_INSTRUCTIONS: u32 = 100;
+const TOO_SLOW: &str =
+    "the script took too long, and was stopped; nothing that it has written takes effect";
 
 /// When the script is stopped.
 struct Deadline(Instant);
 
-/// Stops the script at this time. It could catch the error, so from then on each instruction fails.
+/// Stops the script at this time.
 pub(super) fn limit_time(lua: &Lua, deadline: Instant) -> mlua::Result<()> {
     lua.set_app_data(Deadline(deadline));
-    let every = HookTriggers::new().every_nth_instruction(CHECKED_INSTRUCTIONS);
-    lua.set_global_hook(every, move |lua, _| {
-        check_time(lua).or_else(|stopped| {
-            let each = HookTriggers::new().every_nth_instruction(1);
-            lua.set_global_hook(each, |lua, _| check_time(lua).map(|()| VmState::Continue))?;
-            Err(stopped)
-        })?;
-        Ok(VmState::Continue)
+    check_every(lua, check_interval(lua.used_memory()), deadline)
+}
+
+/// Checks the time after every function, and after so many instructions.
+fn check_every(lua: &Lua, interval: u32, deadline: Instant) -> mlua::Result<()> {
+    let triggers = HookTriggers::new().on_returns().every_nth_instruction(interval);
+    lua.set_global_hook(triggers, move |lua, _| {
+        let is_over = Instant::now() >= deadline;
+        // The script could catch the error, so from now on each instruction fails.
+        let next = if is_over { 1 } else { check_interval(lua.used_memory()) };
+        if next != interval {
+            check_every(lua, next, deadline)?;
+        }
+        if is_over { Err(mlua::Error::runtime(TOO_SLOW)) } else { Ok(VmState::Continue) }
     })
+}
+
+/// How many instructions may run unchecked while Lua uses this much memory.
+///
+/// An instruction that compares or converts a string takes time in proportion to its length. No string is longer than the
+/// memory in use. Without calling a function, a script needs at least 2.5 instructions to double that length. So all
+/// instructions between two checks together read about [`MAX_MEMORY`] bytes at most.
+fn check_interval(used_bytes: usize) -> u32 {
+    let doublings = MAX_MEMORY.ilog2().saturating_sub(used_bytes.max(1).ilog2() + 1);
+    (doublings * 5 / 2).max(1)
 }
 
 /// Fails when the script has taken too long.
 pub(super) fn check_time(lua: &Lua) -> mlua::Result<()> {
     let is_over = lua.app_data_ref::<Deadline>().is_some_and(|end| Instant::now() >= end.0);
-    if is_over {
-        let text =
-            "the script took too long, and was stopped; nothing that it has written takes effect";
-        return Err(mlua::Error::runtime(text));
-    }
-    Ok(())
+    if is_over { Err(mlua::Error::runtime(TOO_SLOW)) } else { Ok(()) }
 }
 
 /// Fails if a script may not make something of this length outside of Lua.
@@ -52,4 +67,23 @@ pub(super) fn check_size(bytes: usize) -> mlua::Result<()> {
         return Err(mlua::Error::MemoryError(text.to_owned()));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instructions_between_two_checks_read_a_bounded_number_of_bytes() {
+        // Four copies of a string take five instructions. No other number of copies grows faster.
+        let growth = 4_f64.powf(0.2);
+        for used in (10..=26).flat_map(|bits| [(1_u32 << bits) - 1, 1 << bits]) {
+            let interval = check_interval(used as usize);
+            for growing in 0..interval {
+                let longest = f64::from(used) * growth.powf(growing.into());
+                let read = longest * f64::from(interval - growing);
+                assert!(read <= f64::from(3_u32 << 25), "{used} bytes: {read}");
+            }
+        }
+    }
 }

@@ -3,7 +3,7 @@
 use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
 use rmp::{Marker, decode, encode};
 
-use super::json::array_len;
+use super::json::array_shape;
 use super::limits::{check_size, check_time};
 
 /// Deeper tables are packed as nil, as in the library of Redis.
@@ -12,15 +12,14 @@ const MAX_DEPTH: usize = 16;
 /// Deeper data is not unpacked.
 const MAX_UNPACKED_DEPTH: usize = 128;
 
-/// How many values a function of Lua can return.
-const MAX_RETURNED_VALUES: usize = 8_000;
+/// How many values a function can return. Rust can refer to only 8,000 values of Lua at a time.
+const MAX_RETURNED_VALUES: usize = 7_500;
 
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.raw_set(
         "pack",
         lua.create_function(|lua, values: Variadic<Value>| {
-            check_time(lua)?;
             if values.is_empty() {
                 return Err(mlua::Error::runtime(
                     "bad argument #0 to 'pack' (MessagePack pack needs input.)",
@@ -36,7 +35,6 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     library.raw_set(
         "unpack",
         lua.create_function(|lua, bytes: LuaString| {
-            check_time(lua)?;
             let (values, _) = unpack(lua, &bytes.as_bytes(), 0, usize::MAX)?;
             Ok(MultiValue::from_vec(values))
         })?,
@@ -66,6 +64,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
 
 /// Appends a value that is inside of `depth` tables.
 fn pack(lua: &Lua, value: &Value, bytes: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
+    check_time(lua)?;
     match value {
         Value::Boolean(is_true) => encode::write_bool(bytes, *is_true)?,
         Value::Integer(number) => written(encode::write_sint(bytes, *number))?,
@@ -91,8 +90,7 @@ fn pack(lua: &Lua, value: &Value, bytes: &mut Vec<u8>, depth: usize) -> mlua::Re
 }
 
 fn pack_table(lua: &Lua, table: &Table, bytes: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
-    check_time(lua)?;
-    if let Ok(Some(len)) = array_len(table) {
+    if let Some((_, len)) = array_shape(table)?.filter(|(count, len)| count == len) {
         written(encode::write_array_len(bytes, length(len)))?;
         return (1..=len).try_for_each(|place| pack(lua, &table.raw_get(place)?, bytes, depth + 1));
     }

@@ -9,8 +9,8 @@ use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
 /// The longest text that a format may describe.
 const MAX_BYTES: usize = 1 << 20;
 
-/// The longest format. Lua cannot pass more values than that.
-const MAX_FORMAT_BYTES: usize = 8_000;
+/// The longest format. Rust can refer to only 8,000 values of Lua at a time.
+const MAX_FORMAT_BYTES: usize = 7_900;
 
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
@@ -144,7 +144,7 @@ impl<'a> FormatReader<'a> {
                 Item::Integer { bytes, .. } | Item::Float(bytes) => bytes.min(self.alignment),
                 _ => 1,
             };
-            let padding = if size.is_power_of_two() { at.next_multiple_of(size) - at } else { 0 };
+            let padding = if size.is_power_of_two() { at.wrapping_neg() % size } else { 0 };
             return Ok(Some((item, padding)));
         }
     }
@@ -215,7 +215,7 @@ fn unpack(lua: &Lua, format: &str, bytes: &[u8], from: usize) -> mlua::Result<Mu
     let mut at = from.checked_sub(1).ok_or_else(|| wrong("offset must be 1 or greater"))?;
     let too_short = || wrong("data string too short");
     while let Some((item, padding)) = reader.next(at)? {
-        at += padding;
+        at = at.saturating_add(padding);
         let rest = bytes.get(at..).ok_or_else(too_short)?;
         let len = match item {
             Item::Integer { bytes, .. } | Item::Float(bytes) | Item::Bytes(bytes) => bytes,

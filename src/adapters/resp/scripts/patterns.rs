@@ -13,11 +13,10 @@ const MAX_DEPTH: usize = 200;
 
 const MAX_CAPTURES: usize = 32;
 
-/// The time is checked after so many steps.
-const CHECKED_STEPS: u32 = 100;
-
-/// One step can read the whole pattern.
+/// One step can read the whole pattern. So the time is checked after the steps that could have read this much of it, and after
+/// [`CHECKED_STEPS`] at the latest.
 const MAX_PATTERN_BYTES: usize = 1 << 20;
+const CHECKED_STEPS: usize = 100;
 
 /// A part of the text that the pattern has in parentheses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +34,8 @@ struct Matcher<'a> {
     pattern: &'a [u8],
     captures: Vec<Capture>,
     depth: usize,
-    steps: u32,
+    /// The steps since the time was checked.
+    steps: usize,
 }
 
 type Matched = mlua::Result<Option<usize>>;
@@ -47,7 +47,11 @@ fn wrong<T>(message: &str) -> mlua::Result<T> {
 impl Matcher<'_> {
     fn step(&mut self) -> mlua::Result<()> {
         self.steps += 1;
-        if self.steps.is_multiple_of(CHECKED_STEPS) { check_time(self.lua) } else { Ok(()) }
+        if self.steps < CHECKED_STEPS && self.steps * self.pattern.len() < MAX_PATTERN_BYTES {
+            return Ok(());
+        }
+        self.steps = 0;
+        check_time(self.lua)
     }
 
     fn at(&self, place: usize) -> Option<u8> {
@@ -298,7 +302,6 @@ pub(super) fn search(
     lua: &Lua,
     (text, pattern, from, is_free): (LuaString, LuaString, usize, bool),
 ) -> mlua::Result<MultiValue> {
-    check_time(lua)?;
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let (text, pattern) = (&*text, &*pattern);
     if pattern.len() > MAX_PATTERN_BYTES {
@@ -330,11 +333,11 @@ pub(super) fn search(
 }
 
 /// As [`search`], for a text without special characters. The library of Lua can take quadratic time for that.
+#[expect(clippy::unnecessary_wraps, reason = "all functions for Lua return a result")]
 pub(super) fn search_text(
-    lua: &Lua,
+    _: &Lua,
     (text, wanted, from): (LuaString, LuaString, usize),
 ) -> mlua::Result<MultiValue> {
-    check_time(lua)?;
     let (text, wanted, skipped) = (text.as_bytes(), wanted.as_bytes(), from.saturating_sub(1));
     let found = text.get(skipped..).and_then(|rest| memchr::memmem::find(rest, &wanted));
     Ok(MultiValue::from_vec(found.map_or_else(

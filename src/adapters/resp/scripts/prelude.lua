@@ -1,12 +1,18 @@
 -- What scripts see of Lua. Everything they can reach is the same for all of them, so nothing of it can be changed.
 -- Returns a function that compiles a script, and one that runs it.
+--
+-- Lua 5.1.5 gets no fixes any more. This file keeps scripts away from its known faults; SECURITY.md lists them.
 
-local libraries, log = ...
+local libraries = ...
 local error, math, pcall, rawset, select, setmetatable = error, math, pcall, rawset, select, setmetatable
 local tonumber, tostring, type = tonumber, tostring, type
 local protected = {}
 
--- Runs a command. Set while a script runs.
+-- Lua refuses an allocation without collecting garbage first, and its small steps fall behind long strings. So each
+-- collection runs to its end.
+collectgarbage('setstepmul', 0)
+
+-- Runs a command, or only checks whether the client may. Set while a script runs.
 local command
 
 local function refuse()
@@ -133,7 +139,44 @@ function string.rep(text, count)
     return text == '' and '' or rep(text, count)
 end
 
-string.gfind = nil
+string.gfind = string.gmatch
+
+-- These functions take any number of arguments. Rust can refer to only 8,000 values of Lua at a time. And one long text can be
+-- passed thousands of times, to be converted to a number each time.
+local MAX_ARGUMENTS = 7900
+
+local function check_arguments(...)
+    if select('#', ...) > MAX_ARGUMENTS then
+        error('too many arguments', 3)
+    end
+    local bytes = 0
+    for _, argument in pairs({ ... }) do
+        bytes = bytes + (type(argument) == 'string' and #argument or 0)
+    end
+    libraries.check_size(bytes)
+end
+
+-- Errors name a function after the variable that it was called through. So each gets its own.
+local function limited(library, name)
+    local wrap = assert(loadstring(([[
+        local NAME, select, check = ...
+        return function(...) if select('#', ...) > 2 then check(...) end return NAME(...) end
+    ]]):gsub('NAME', name), '=prelude'))
+    library[name] = wrap(library[name], select, check_arguments)
+end
+
+for library, names in pairs({
+    [math] = { 'max', 'min' },
+    [string] = { 'char', 'format' },
+    [libraries] = { 'log' },
+    [libraries.bit] = { 'band', 'bor', 'bxor' },
+    [libraries.cmsgpack] = { 'pack' },
+    [libraries.struct] = { 'pack' },
+}) do
+    for _, name in ipairs(names) do
+        limited(library, name)
+    end
+end
 
 -- Lua does not count the instructions of these functions, so their loops must be short or call a function of ours. A table with
 -- gaps can have a length of billions, although only MAX_LENGTH elements fit into the memory.
@@ -174,18 +217,11 @@ function table.sort(content, is_less)
     end)
 end
 
-for _, name in ipairs({ 'foreach', 'foreachi' }) do
-    local each = table[name]
-    table[name] = function(content, visit)
-        return each(content, function(key, value) return visit(key, value) end)
-    end
-end
-
 local redis = {
     LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
     REPL_ALL = 3, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_NONE = 0,
     REDIS_VERSION = libraries.version, REDIS_VERSION_NUM = libraries.version_number,
-    log = log,
+    log = libraries.log,
 }
 
 function redis.sha1hex(...)
@@ -196,15 +232,16 @@ function redis.sha1hex(...)
 end
 
 function redis.call(...)
-    local reply = command(...)
+    local reply = command(false, select('#', ...), { ... })
     if type(reply) == 'table' and reply.err ~= nil then
+        reply.line = libraries.current_line()
         error(reply, 0)
     end
     return reply
 end
 
 function redis.pcall(...)
-    return command(...)
+    return command(false, select('#', ...), { ... })
 end
 
 function redis.error_reply(text)
@@ -240,32 +277,91 @@ function redis.setresp(wanted)
     libraries.use_resp3(wanted == 3)
 end
 
-function redis.acl_check_cmd(name)
-    return libraries.knows(name) or error('ERR Invalid command passed to redis.acl_check_cmd()', 2)
+function redis.acl_check_cmd(...)
+    local reply = command(true, select('#', ...), { ... })
+    if type(reply) == 'table' then
+        error(reply, 0)
+    end
+    return reply
 end
 
 local globals = {
-    assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
-    pcall = pcall, rawequal = rawequal, rawget = rawget, select = select, tonumber = tonumber, tostring = tostring,
-    type = type, unpack = unpack, _VERSION = _VERSION,
+    assert = assert, error = error, gcinfo = gcinfo, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
+    rawequal = rawequal, rawget = rawget, select = select, tonumber = tonumber, tostring = tostring,
+    type = type, _VERSION = _VERSION,
     string = readonly(string), table = readonly(table), math = readonly(math),
-    os = readonly({ clock = os.clock, time = os.time }),
+    os = readonly({ clock = os.clock }),
     redis = readonly(redis), cjson = readonly(libraries.cjson), cmsgpack = readonly(libraries.cmsgpack),
     bit = readonly(libraries.bit), struct = readonly(libraries.struct),
 }
 globals.server = globals.redis
 getmetatable('').__metatable = false
 
+-- Errors of functions in Rust are userdata. Scripts expect a text.
+local function shown(reason)
+    return type(reason) == 'userdata' and libraries.error_text(reason) or reason
+end
+
+-- As in Redis, a script also gets the error of a command as a text.
+local function caught(is_done, ...)
+    if is_done then
+        return true, ...
+    end
+    local reason = shown((...))
+    local text = type(reason) == 'table' and rawget(reason, 'err')
+    return false, type(text) == 'string' and text or reason
+end
+
+function globals.pcall(...)
+    return caught(pcall(...))
+end
+
 local function handled(handler, is_done, ...)
     if is_done then
         return true, ...
     end
-    return false, (select(2, pcall(handler, (...))))
+    return false, shown((select(2, pcall(handler, shown((...))))))
 end
 
 -- Lua would call the handler from within the check of the time, where no further checks happen.
 function globals.xpcall(call, handler)
     return handled(handler, pcall(call))
+end
+
+-- Lua counts the results in 32 bits, which can overflow (CVE-2025-46817). It only gets indexes that are far from that.
+local MAX_INDEX, MAX_RESULTS = 2 ^ 29, 8000
+
+local function index_of(value, position)
+    local index = tonumber(value)
+    if index == nil then
+        error("bad argument #" .. position .. " to 'unpack' (number expected, got " .. type(value) .. ')', 3)
+    end
+    return (math.modf(index))
+end
+
+function globals.unpack(list, first, last)
+    if type(list) ~= 'table' then
+        error("bad argument #1 to 'unpack' (table expected, got " .. type(list) .. ')', 2)
+    end
+    if first == nil and last == nil then
+        -- The count is a length then, so it cannot overflow.
+        return unpack(list)
+    end
+    first, last = first == nil and 1 or index_of(first, 2), last == nil and #list or index_of(last, 3)
+    if first > last then
+        return
+    end
+    if not (last - first < MAX_RESULTS) then
+        error('too many results to unpack', 2)
+    end
+    if first > -MAX_INDEX and last < MAX_INDEX then
+        return unpack(list, first, last)
+    end
+    local copy = {}
+    for offset = 0, last - first do
+        copy[offset + 1] = rawget(list, first + offset)
+    end
+    return unpack(copy, 1, last - first + 1)
 end
 
 -- The other options would apply to later scripts, too.
@@ -304,21 +400,60 @@ local environment = setmetatable({}, {
 protected[environment] = true
 globals._G = environment
 
--- Compiling can take quadratic time. So Lua gets the text in pieces, and the time is checked in between.
+-- Longer names of chunks are cut off in messages anyway.
+local MAX_NAME = 100
+
 function globals.loadstring(text, name)
-    if type(text) ~= 'string' or text:byte(1) == 27 then
+    text, name = text_of(text), text_of(name)
+    if type(text) ~= 'string' or (name ~= nil and type(name) ~= 'string') then
+        error("bad argument to 'loadstring' (string expected)", 2)
+    end
+    -- Lua does not check bytecode (CVE-2015-4335).
+    if sub(text, 1, 1) == '\27' then
         return nil, 'only text can be loaded'
     end
+    -- The parser does not keep its copy of the name from being collected (CVE-2025-49844). It copies up to the first zero
+    -- byte, and equal strings are one object. So without zero bytes, the copy is the argument, which stays alive.
+    name = sub(name or text, 1, MAX_NAME)
+    name = sub(name, 1, (find(name, '\0', 1, true) or 0) - 1)
+    -- Compiling can take quadratic time. So Lua gets the text in pieces, and the time is checked after each.
     local given = 0
     local function next_piece()
-        libraries.check_time()
         given = given + 1024
         return sub(text, given - 1023, given)
     end
-    local loaded, reason = load(next_piece, name or text)
-    return loaded and setfenv(loaded, environment), reason
+    local loaded, reason = load(next_piece, name)
+    if not loaded then
+        return nil, shown(reason)
+    end
+    return setfenv(loaded, environment)
 end
-globals.load = globals.loadstring
+
+local function read_all(read)
+    local pieces = {}
+    for piece in function() return (read()) end do
+        if piece == '' then
+            break
+        elseif type(text_of(piece)) ~= 'string' then
+            error('reader function must return a string', 0)
+        end
+        pieces[#pieces + 1] = piece
+    end
+    return concat(pieces)
+end
+
+-- The text is put together first. So no code of a script runs within the parser, and the memory limits the length of the text.
+-- The parser overflows on 2 GiB (CVE-2025-46819).
+function globals.load(read, name)
+    if type(read) ~= 'function' then
+        error("bad argument #1 to 'load' (function expected, got " .. type(read) .. ')', 2)
+    end
+    local is_read, text = globals.pcall(read_all, read)
+    if not is_read then
+        return nil, text
+    end
+    return globals.loadstring(text, name or '=(load)')
+end
 
 local function run(execute, keys, arguments, script)
     command = execute

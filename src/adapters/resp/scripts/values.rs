@@ -5,7 +5,7 @@ use mlua::{Lua, Table, Value};
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 
-use super::engine::one_line;
+use super::engine::{one_line, shortened};
 use super::limits::{check_size, check_time};
 
 /// How deep a result may be nested.
@@ -130,6 +130,9 @@ impl<'a> ResultWriter<'a> {
             return Err(CommandError::new("ERR reached lua stack limit").into());
         }
         check_size(reply.bytes.len() - self.begun)?;
+        if let Some(error) = reply.refused {
+            return Err(ResultError { error: error.into(), is_stopped: true });
+        }
         match value {
             Value::String(text) => reply.bulk(text.as_bytes()),
             Value::Integer(number) => reply.integer(*number),
@@ -152,10 +155,10 @@ impl<'a> ResultWriter<'a> {
         check_time(self.lua)?;
         let field = |name: &str| table.raw_get::<Value>(name).unwrap_or(Value::Nil);
         if let Value::String(error) = field("err") {
-            return Err(CommandError::from(error.to_string_lossy()).into());
+            return Err(CommandError::from(shortened(&error)).into());
         }
         if let Value::String(text) = field("ok") {
-            self.reply.simple(&text.to_string_lossy().replace(['\r', '\n'], " "));
+            self.reply.simple(&shortened(&text).replace(['\r', '\n'], " "));
             return Ok(());
         }
         // Whole numbers arrive as integers.
@@ -163,6 +166,17 @@ impl<'a> ResultWriter<'a> {
             && let Ok(number) = table.raw_get("double")
         {
             self.reply.float(number);
+            return Ok(());
+        }
+        if let Value::String(digits) = field("big_number") {
+            self.reply.big_number(&shortened(&digits).replace(['\r', '\n'], " "));
+            return Ok(());
+        }
+        if let Value::Table(verbatim) = field("verbatim_string")
+            && let Ok(Value::String(format)) = verbatim.raw_get("format")
+            && let Ok(Value::String(text)) = verbatim.raw_get("string")
+        {
+            self.reply.formatted(&format.as_bytes(), &text.as_bytes());
             return Ok(());
         }
         if let Value::Table(map) = field("map") {

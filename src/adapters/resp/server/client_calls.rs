@@ -5,12 +5,12 @@
     reason = "the number of arguments is checked before a command runs"
 )]
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::adapters::resp::commands::context::{integer, is};
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::Role;
 
 use super::clients::ClientInfo;
 use super::session::{ReplyMode, Session};
@@ -46,25 +46,25 @@ impl Session {
             }
             (b"INFO", []) => self.reply.verbatim(&(self.info.line() + "\n")),
             (b"LIST", options) => {
-                let ids = match options {
-                    [] | [_, _] if options.first().is_none_or(|word| is(word, "TYPE")) => None,
-                    [word, ids @ ..] if is(word, "ID") && !ids.is_empty() => {
-                        Some(ids.iter().map(|id| integer(id)).collect::<Result<Vec<_>, _>>()?)
+                let (mut ids, mut kind) = (None, None);
+                match options {
+                    [] => {}
+                    [word, name] if is(word, "TYPE") => kind = Some(self.check_type(name)?),
+                    [word, given @ ..] if is(word, "ID") && !given.is_empty() => {
+                        let given = given.iter().map(|id| integer(id));
+                        ids = Some(given.collect::<Result<BTreeSet<_>, _>>()?);
                     }
                     _ => return Err(CommandError::SYNTAX),
-                };
-                let is_wanted =
-                    |id: u64| ids.as_ref().is_none_or(|ids| ids.contains(&id.cast_signed()));
-                let lines = clients.all().into_iter().filter(|client| is_wanted(client.id));
+                }
+                let lines = clients.all().into_iter().filter(|client| {
+                    ids.as_ref().is_none_or(|ids| ids.contains(&client.id.cast_signed()))
+                        && kind.is_none_or(|kind| client.has_type(kind) == Some(true))
+                });
                 let text: String = lines.map(|client| client.line() + "\n").collect();
                 self.reply.verbatim(&text);
             }
-            (b"KILL", options) => {
-                self.check_admin()?;
-                self.kill(options)?;
-            }
+            (b"KILL", options) => self.kill(options)?,
             (b"UNBLOCK", [id, mode @ ..]) => {
-                self.check_admin()?;
                 let how = match mode {
                     [] => 1,
                     [word] if is(word, "TIMEOUT") => 1,
@@ -105,15 +105,15 @@ impl Session {
         Ok(())
     }
 
-    fn check_admin(&self) -> Done {
-        if self.access().has(Role::Admin) {
-            return Ok(());
-        }
-        Err(CommandError::new("NOPERM this requires a token with the role admin"))
+    /// Fails if there is no such type of clients.
+    fn check_type<'a>(&self, name: &'a [u8]) -> Result<&'a [u8], CommandError> {
+        let unknown = || format!("ERR Unknown client type '{}'", String::from_utf8_lossy(name));
+        self.info.has_type(name).map(|_| name).ok_or_else(|| unknown().into())
     }
 
     fn kill(&mut self, options: &[&[u8]]) -> Done {
         let (mut addr, mut id, mut skips_me) = (None, None, true);
+        let (mut kind, mut user) = (None, None);
         match options {
             [old] => (addr, skips_me) = (Some(String::from_utf8_lossy(old).into_owned()), false),
             _ => {
@@ -125,7 +125,11 @@ impl Session {
                         addr = Some(String::from_utf8_lossy(value).into_owned());
                     } else if is(option, "SKIPME") {
                         skips_me = is(value, "yes");
-                    } else if !is(option, "TYPE") && !is(option, "USER") {
+                    } else if is(option, "TYPE") {
+                        kind = Some(self.check_type(value)?);
+                    } else if is(option, "USER") {
+                        user = Some(*value);
+                    } else {
                         return Err(CommandError::SYNTAX);
                     }
                 }
@@ -135,6 +139,8 @@ impl Session {
         let is_wanted = |client: &&Arc<ClientInfo>| {
             id.is_none_or(|id| client.id.cast_signed() == id)
                 && addr.as_ref().is_none_or(|addr| client.addr.to_string() == *addr)
+                && kind.is_none_or(|kind| client.has_type(kind) == Some(true))
+                && user.is_none_or(|user| client.texts.lock().user().as_bytes() == user)
                 && !(skips_me && client.id == self.info.id)
         };
         let wanted: Vec<_> = all.iter().filter(is_wanted).collect();

@@ -18,7 +18,7 @@ use crate::adapters::clients::errors::ApiError;
 const READ_BYTES: usize = 16 * 1_024;
 
 /// Input up to this length does not count towards `max_pending_bytes`.
-const UNCOUNTED_BYTES: usize = 64 * 1_024;
+pub(super) const UNCOUNTED_BYTES: usize = 64 * 1_024;
 
 /// A buffer that has held more input counts with that length, until most of the input is gone. Then it is replaced.
 const MAX_REUSED_BYTES: usize = 2 << 20;
@@ -27,6 +27,8 @@ pub(super) struct ClientStream<'a, S> {
     stream: S,
     /// What has arrived and was not carried out yet.
     pub(super) input: BytesMut,
+    /// The memory of the client's transaction, subscriptions and watched keys. It counts like input.
+    pub(super) state_bytes: usize,
     /// The longest input that this buffer has held.
     peak_bytes: usize,
     memory: BodyMemory<'a>,
@@ -36,14 +38,14 @@ pub(super) struct ClientStream<'a, S> {
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> ClientStream<'a, S> {
     pub(super) fn new(stream: S, memory: BodyMemory<'a>) -> Self {
         let (input, reserved) = (BytesMut::new(), memory.take_nothing());
-        Self { stream, input, peak_bytes: 0, memory, reserved }
+        Self { stream, input, state_bytes: 0, peak_bytes: 0, memory, reserved }
     }
 
     /// Counts the input towards the limit for all clients. Fails if that is exceeded.
     pub(super) fn count_input(&mut self) -> Result<(), ApiError> {
         self.peak_bytes = self.peak_bytes.max(self.input.len());
         let is_large = self.peak_bytes > MAX_REUSED_BYTES;
-        let bytes = if is_large { self.peak_bytes } else { self.input.len() };
+        let bytes = self.state_bytes + if is_large { self.peak_bytes } else { self.input.len() };
         self.memory.resize(&mut self.reserved, if bytes > UNCOUNTED_BYTES { bytes } else { 0 })
     }
 

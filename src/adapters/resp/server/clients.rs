@@ -26,6 +26,7 @@ pub(crate) struct ClientInfo {
     pub(crate) unblock: Notify,
     pub(crate) unblocked_by: AtomicU32,
     pub(crate) is_blocked: std::sync::atomic::AtomicBool,
+    pub(crate) is_subscribed: std::sync::atomic::AtomicBool,
 }
 
 /// What a client says of itself.
@@ -35,23 +36,46 @@ pub(crate) struct ClientTexts {
     pub(crate) library: String,
     pub(crate) library_version: String,
     pub(crate) last_command: &'static str,
+    /// The name of its token.
+    pub(crate) token: Option<String>,
+}
+
+impl ClientTexts {
+    /// The name of the client's token. Without one, it is the default user of Redis.
+    pub(crate) fn user(&self) -> &str {
+        self.token.as_deref().unwrap_or("default")
+    }
 }
 
 impl ClientInfo {
+    /// Whether it has this type, as `CLIENT LIST` and `CLIENT KILL` name it. `None` if there is no such type.
+    pub(crate) fn has_type(&self, name: &[u8]) -> Option<bool> {
+        let is_subscribed = self.is_subscribed.load(Ordering::Relaxed);
+        match name.to_ascii_lowercase().as_slice() {
+            b"normal" => Some(!is_subscribed),
+            b"pubsub" => Some(is_subscribed),
+            b"master" | b"replica" | b"slave" => Some(false),
+            _ => None,
+        }
+    }
+
     /// A line of `CLIENT LIST`.
     pub(crate) fn line(&self) -> String {
-        let ClientTexts { name, library, library_version, last_command } =
-            self.texts.lock().clone();
+        let texts = self.texts.lock().clone();
+        let user = texts.user().replace(|c: char| c.is_whitespace() || c.is_control(), "_");
+        let ClientTexts { name, library, library_version, last_command, .. } = texts;
         let Self { id, addr, local_addr, .. } = self;
         let age = self.since.elapsed().as_secs();
         let db = self.db.load(Ordering::Relaxed);
         let version = if self.is_resp3.load(Ordering::Relaxed) { 3 } else { 2 };
-        let flags = if self.is_blocked.load(Ordering::Relaxed) { "b" } else { "N" };
+        let states = [(&self.is_blocked, "b"), (&self.is_subscribed, "P")];
+        let state = states.iter().find(|(is_set, _)| is_set.load(Ordering::Relaxed));
+        let flags = state.map_or("N", |(_, flag)| flag);
         let command = if last_command.is_empty() { "NULL" } else { last_command };
         format!(
             "id={id} addr={addr} laddr={local_addr} fd=0 name={name} age={age} idle=0 flags={flags} db={db} sub=0 psub=0 \
              ssub=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r \
-             cmd={command} user=default redir=-1 resp={version} lib-name={library} lib-ver={library_version}"
+             cmd={command} user={user} redir=-1 resp={version} lib-name={library} lib-ver={library_version}"
         )
     }
 }
@@ -83,6 +107,7 @@ impl Clients {
             unblock: Notify::new(),
             unblocked_by: AtomicU32::new(0),
             is_blocked: false.into(),
+            is_subscribed: false.into(),
         });
         self.connected.lock().insert(client.id, Arc::clone(&client));
         client

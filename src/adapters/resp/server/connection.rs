@@ -9,21 +9,22 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::adapters::clients::admission::BodyMemory;
+use crate::adapters::clients::reply_budget::UNCOUNTED_BYTES;
 use crate::adapters::resp::commands::batch::Batch;
 use crate::adapters::resp::commands::command::{Command, Flags};
 use crate::adapters::resp::commands::context::check_arity;
-use crate::adapters::resp::protocol::parser::{Argument, Limits, Parser};
+use crate::adapters::resp::protocol::parser::{Argument, Limits, Parsed, Parser};
 use crate::adapters::resp::protocol::reply::CommandError;
 use crate::ports::{ChangeWaiter, yield_to_ready_tasks};
 
 use super::client_stream::ClientStream;
-use super::session::{Flow, ReplyMode, SENT_BYTES, Session};
+use super::session::{Flow, NO_PENDING_BYTES, Queued, ReplyMode, SENT_BYTES, Session};
 use super::waiting::{End, blocking_timeout};
 
 /// How many commands are carried out together. No further one is added once they have this many bytes.
@@ -36,24 +37,14 @@ const YIELD_AFTER_BYTES: usize = 64 * 1_024;
 /// The maximum number of arguments of a command.
 const MAX_ARGUMENTS: usize = 1_024 * 1_024;
 
-/// Reply buffers of idle connections are not kept if they are larger.
-const KEPT_BYTES: usize = 64 * 1_024;
-
-/// A command that has arrived. Its arguments are in the buffer, or, if they were in quotes, in one of their own.
-struct Received {
-    arguments: Vec<Argument>,
-    own: Option<Bytes>,
-}
-
-impl Received {
-    fn of_words(words: &[Vec<u8>]) -> Self {
-        let mut end = 0;
-        let place = |word: &Vec<u8>| {
-            end += word.len();
-            end - word.len()..end
-        };
-        Self { arguments: words.iter().map(place).collect(), own: Some(words.concat().into()) }
-    }
+/// Puts the words of a line with quotes into a buffer of their own. Returns it, and their places.
+fn own_buffer(words: &[Vec<u8>]) -> (Bytes, Vec<Argument>) {
+    let mut end = 0;
+    let place = |word: &Vec<u8>| {
+        end += word.len();
+        end - word.len()..end
+    };
+    (words.concat().into(), words.iter().map(place).collect())
 }
 
 /// Serves a client until it or the node closes the connection.
@@ -81,7 +72,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     async fn serve(mut self) -> io::Result<()> {
         let mut since_yield = 0;
         loop {
-            self.stream.shrink();
             let (received, end, wrong) = self.take_complete();
             since_yield += end;
             let has_received = !received.is_empty();
@@ -97,6 +87,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     return self.end().await;
                 }
             }
+            self.stream.input.advance(self.parser.take_skipped());
+            self.stream.shrink();
+            self.stream.state_bytes = self.session.state_bytes();
+            // Also if the client never stops sending. Below, the limit is enforced.
+            self.stream.count_input().ok();
             if let Some(error) = wrong {
                 self.session.reply.error(&error);
                 return self.end().await;
@@ -105,7 +100,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 since_yield = 0;
                 yield_to_ready_tasks().await;
             }
-            if has_received && self.session.reply.bytes.len() <= SENT_BYTES {
+            if has_received && self.session.reply.len() <= SENT_BYTES {
                 continue;
             }
             let known = self.stream.input.len();
@@ -115,17 +110,43 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
             // Clients of a pool notice that, and connect to another node.
             let is_winding_down = self.session.services.metrics.connections.open.is_closed();
-            if is_winding_down && self.stream.input.is_empty() {
+            if is_winding_down && !self.has_partial_command() {
                 return self.end().await;
             }
-            if let Err(refused) = self.stream.count_input() {
-                self.session.reply.error(&format!("BUSY {}", refused.message).into());
-                return self.end().await;
+            if self.stream.count_input().is_err() {
+                if self.refuse_input() == Flow::Close {
+                    return self.end().await;
+                }
+                continue;
             }
             if !self.read().await? {
                 return Ok(());
             }
         }
+    }
+
+    fn has_partial_command(&self) -> bool {
+        !self.stream.input.is_empty() || self.parser.is_within_command()
+    }
+
+    /// Frees the memory of input that exceeds `max_pending_bytes`: a command that is arriving, or else a transaction.
+    fn refuse_input(&mut self) -> Flow {
+        let max = self.session.services.options.max_pending_bytes();
+        let error = if self.stream.input.len() >= max {
+            format!("ERR the command is longer than {max} bytes (max_pending_bytes); split it")
+                .into()
+        } else {
+            NO_PENDING_BYTES
+        };
+        if self.parser.is_within_command() && self.parser.refuse(error.clone()) {
+            return Flow::Continue;
+        }
+        if let Some(queued) = self.session.queued.as_mut().filter(|queued| queued.bytes > 0) {
+            *queued = Queued { has_failed: true, ..Queued::default() };
+            return Flow::Continue;
+        }
+        self.session.reply.error(&error);
+        Flow::Close
     }
 
     /// How much the client may send ahead of the replies that it has taken. One client cannot use up the memory for all.
@@ -135,7 +156,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     /// The complete commands in the buffer, the place behind them, and what is wrong with the next one.
-    fn take_complete(&mut self) -> (Vec<Received>, usize, Option<CommandError>) {
+    fn take_complete(&mut self) -> (Vec<Parsed>, usize, Option<CommandError>) {
         let options = &self.session.services.options;
         let limits = if self.session.client.is_some() {
             let argument_bytes = options.max_body_bytes();
@@ -146,12 +167,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let (mut received, mut end) = (Vec::new(), 0);
         while received.len() < MAX_COMMANDS && end < MAX_COMMAND_BYTES {
             match self.parser.next(&self.stream.input, limits) {
-                Ok(Some(arguments)) => {
+                Ok(Some(parsed)) => {
                     end = self.parser.end();
-                    received.push(match self.parser.quoted.take() {
-                        None => Received { arguments, own: None },
-                        Some(words) => Received::of_words(&words),
-                    });
+                    received.push(parsed);
                 }
                 Ok(None) => break,
                 Err(error) => return (received, end, Some(error.to_string().into())),
@@ -165,9 +183,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     /// Carries commands out in their order. Those on the data that follow each other are carried out together.
-    async fn carry_out(&mut self, received: Vec<Received>, buffer: &Bytes) -> io::Result<Flow> {
+    async fn carry_out(&mut self, received: Vec<Parsed>, buffer: &Bytes) -> io::Result<Flow> {
         let mut batch: Option<Batch> = None;
-        for Received { arguments, own } in received {
+        for parsed in received {
+            let (arguments, own) = match parsed {
+                Parsed::Arguments(arguments) => (arguments, None),
+                Parsed::Quoted(words) => {
+                    let (own, arguments) = own_buffer(&words);
+                    (arguments, Some(own))
+                }
+                Parsed::Refused(error) => {
+                    self.run(batch.take()).await?;
+                    let begun = self.session.reply.bytes.len();
+                    self.session.refuse(&error, Instant::now());
+                    self.apply_reply_mode(begun);
+                    continue;
+                }
+            };
             let buffer = own.as_ref().unwrap_or(buffer);
             let Some(name) = arguments.first().and_then(|place| buffer.get(place.clone())) else {
                 continue;
@@ -183,17 +215,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 batch.get_or_insert_with(new).push(command, arguments);
                 continue;
             }
-            if let Some(batch) = batch.take() {
-                self.run(batch).await?;
-            }
-            if self.session.reply.bytes.len() > SENT_BYTES {
+            self.run(batch.take()).await?;
+            if self.session.reply.len() > UNCOUNTED_BYTES / 2 {
                 self.send().await?;
             }
             let slices = slices(buffer, &arguments);
             if is_from_a_web_page(name) {
                 let client = self.session.info.addr;
                 tracing::warn!(%client, "HTTP request on the Redis port; connection closed");
-                self.session.reply.bytes.clear();
+                self.session.reply.truncate(0);
                 return Ok(Flow::Close);
             }
             if command.is_some_and(|command| command.has(Flags::BLOCKS)) {
@@ -213,31 +243,33 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 },
                 None => self.session.handle(&slices).await,
             };
-            let is_about_channels = command.is_some_and(Command::is_about_channels);
-            match self.session.reply_mode {
-                // What a channel sends always arrives.
-                _ if is_about_channels => {}
-                ReplyMode::On => {}
-                ReplyMode::Off => self.session.reply.bytes.truncate(begun),
-                ReplyMode::SkipNext => self.session.reply_mode = ReplyMode::Skip,
-                ReplyMode::Skip => {
-                    self.session.reply.bytes.truncate(begun);
-                    self.session.reply_mode = ReplyMode::On;
-                }
+            // What a channel sends always arrives.
+            if !command.is_some_and(Command::is_about_channels) {
+                self.apply_reply_mode(begun);
             }
             // The command may have waited for a long time.
             if flow == Flow::Close || self.session.check_token() == Flow::Close {
                 return Ok(Flow::Close);
             }
         }
-        if let Some(batch) = batch {
-            self.run(batch).await?;
-        }
+        self.run(batch).await?;
         Ok(Flow::Continue)
     }
 
-    async fn run(&mut self, batch: Batch) -> io::Result<()> {
-        let mut next = Some(batch);
+    /// Removes the reply that begins at this place, if the client does not want it.
+    fn apply_reply_mode(&mut self, begun: usize) {
+        match self.session.reply_mode {
+            ReplyMode::On => {}
+            ReplyMode::Off => self.session.reply.truncate(begun),
+            ReplyMode::SkipNext => self.session.reply_mode = ReplyMode::Skip,
+            ReplyMode::Skip => {
+                self.session.reply.truncate(begun);
+                self.session.reply_mode = ReplyMode::On;
+            }
+        }
+    }
+
+    async fn run(&mut self, mut next: Option<Batch>) -> io::Result<()> {
         while let Some(batch) = next {
             next = self.session.run(batch).await;
             if next.is_some() {
@@ -281,18 +313,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 // The last reply says that there was nothing.
                 End::TimedOut => return Ok(Flow::Continue),
                 End::Closed => {
-                    self.session.reply.bytes.clear();
+                    self.session.reply.truncate(0);
                     return Ok(Flow::Close);
                 }
                 End::Changed => {
-                    self.session.reply.bytes.clear();
+                    self.session.reply.truncate(0);
                     if self.session.check_token() == Flow::Close {
                         return Ok(Flow::Close);
                     }
                     self.session.is_waiting = true;
                 }
                 End::Unblocked => {
-                    self.session.reply.bytes.clear();
+                    self.session.reply.truncate(0);
                     let text = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
                     self.session.reply.error(&CommandError::new(text));
                     return Ok(Flow::Continue);
@@ -319,15 +351,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Sends all replies.
     async fn send(&mut self) -> io::Result<()> {
         let max_ahead = self.max_ahead();
-        let reply = &mut self.session.reply.bytes;
-        if reply.is_empty() {
-            return Ok(());
+        let is_subscribed = self.session.is_subscribed();
+        self.session.reply.count_memory();
+        for piece in self.session.reply.pieces() {
+            tokio::select! {
+                biased;
+                sent = self.stream.send(piece, max_ahead) => sent?,
+                // Its messages must not stay in memory.
+                () = self.session.info.kill.cancelled(), if is_subscribed => {
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+            }
         }
-        self.stream.send(reply, max_ahead).await?;
-        reply.clear();
-        if reply.capacity() > KEPT_BYTES {
-            *reply = Vec::new();
-        }
+        self.session.reply.truncate(0);
         Ok(())
     }
 
@@ -341,7 +377,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     async fn read(&mut self) -> io::Result<bool> {
         let options = &self.session.services.options;
         // Whoever has begun a command, or has to show a token, must go on.
-        let limit = if !self.stream.input.is_empty() {
+        let limit = if self.has_partial_command() {
             Some(options.body_read_timeout())
         } else if self.session.client.is_none() {
             Some(options.initial().header_read_timeout)
@@ -368,7 +404,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 self.session.inbox.0.note_taken(&message);
                 message.push(&mut self.session.reply);
                 self.session.take_messages();
-                Ok(!self.session.inbox.0.has_lost_messages())
+                Ok(true)
             }
             () = reached(deadline) => Ok(false),
         }

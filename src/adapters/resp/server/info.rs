@@ -12,7 +12,7 @@ use crate::adapters::resp::commands::command::{Command, Flags};
 use crate::adapters::resp::commands::context::{integer, is};
 use crate::adapters::resp::commands::databases::DATABASES;
 use crate::adapters::resp::commands::table::COMMANDS;
-use crate::adapters::resp::protocol::glob;
+use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::scripts::engine::REDIS_VERSION;
 use crate::ports::NodeStats;
@@ -117,7 +117,7 @@ impl Session {
                     self.info.id,
                     connections.refused.load(Ordering::Relaxed),
                     stats.expired,
-                    services.shared.subscribers.channels(None).len(),
+                    services.shared.subscribers.channels().len(),
                     services.shared.subscribers.patterns(),
                 ),
             ),
@@ -172,13 +172,13 @@ impl Session {
                     ("save", String::new()),
                     ("timeout", "0".to_owned()),
                 ];
-                let is_wanted = |name: &str| {
-                    let matches = |pattern: &&[u8]| {
-                        glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes())
-                    };
-                    patterns.iter().any(matches)
-                };
-                let found: Vec<_> = known.into_iter().filter(|(name, _)| is_wanted(name)).collect();
+                let (mut others, mut found) = (Vec::from(known), Vec::new());
+                for pattern in patterns {
+                    let pattern = Glob::new(&pattern.to_ascii_lowercase())?;
+                    found.extend(
+                        others.extract_if(.., |(name, _)| pattern.matches(name.as_bytes())),
+                    );
+                }
                 push_pairs(&mut self.reply, &found);
             }
             (b"SET", pairs @ [_, _, ..]) => {
@@ -302,7 +302,8 @@ impl Session {
                 "ERR ACLs are not supported: tokens say what a client may do; see docs/security.md",
             ));
         }
-        self.reply.bulk("default");
+        let user = self.info.texts.lock().user().to_owned();
+        self.reply.bulk(user);
         Ok(())
     }
 }

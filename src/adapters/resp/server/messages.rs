@@ -1,20 +1,29 @@
 //! Messages between clients: `PUBLISH` and `SUBSCRIBE`. Messages are not stored. Only clients that are subscribed at
 //! the time receive them.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
-use crate::adapters::resp::protocol::glob;
-use crate::adapters::resp::protocol::reply::Reply;
+use crate::adapters::clients::reply_budget::{ReplyBudget, Reservation, UNCOUNTED_BYTES};
+use crate::adapters::resp::protocol::glob::Glob;
+use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 
 /// How many messages may wait for a client, and their length. One that reads more slowly is disconnected.
 const MAX_WAITING: usize = 10_000;
 const MAX_WAITING_BYTES: usize = 32 << 20;
+
+/// The longest channel or pattern, in bytes.
+const MAX_NAME_BYTES: usize = 1_024;
+
+/// How much memory the patterns of all clients may take. Each message is compared with all of them.
+const MAX_PATTERN_BYTES: usize = 16 << 20;
 
 /// A message of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +32,20 @@ pub(crate) struct Message {
     pub(crate) text: Bytes,
 }
 
+/// Fails if a channel or a pattern is too long.
+pub(crate) fn check_name(name: &[u8]) -> Result<(), CommandError> {
+    if name.len() <= MAX_NAME_BYTES {
+        return Ok(());
+    }
+    Err(format!("ERR a channel or pattern can have at most {MAX_NAME_BYTES} bytes").into())
+}
+
 impl Message {
+    pub(crate) fn new(channel: &[u8], text: &[u8]) -> Result<Self, CommandError> {
+        check_name(channel)?;
+        Ok(Self { channel: Bytes::copy_from_slice(channel), text: Bytes::copy_from_slice(text) })
+    }
+
     /// For other nodes: the length of the channel, 4 bytes, big-endian, then the channel and the text.
     pub(crate) fn encode(&self) -> Bytes {
         let len = u32::try_from(self.channel.len()).unwrap_or(u32::MAX);
@@ -51,16 +73,27 @@ impl Delivery {
         match pattern {
             None => {
                 reply.push(3);
-                reply.bulk("message");
+                reply.short_bulk("message");
             }
             Some(pattern) => {
                 reply.push(4);
-                reply.bulk("pmessage");
-                reply.bulk(pattern);
+                reply.short_bulk("pmessage");
+                reply.short_bulk(pattern);
             }
         }
-        reply.bulk(&message.channel);
-        reply.bulk(&message.text);
+        reply.short_bulk(&message.channel);
+        reply.shared_bulk(&message.text);
+    }
+
+    /// The memory that it takes while it waits.
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.message.channel.len() + self.message.text.len()
+    }
+
+    /// The part of that which counts for each client. A long text counts once for all.
+    fn own_bytes(&self) -> usize {
+        let text = self.message.text.len();
+        self.bytes() - if text > UNCOUNTED_BYTES { text } else { 0 }
     }
 }
 
@@ -71,37 +104,48 @@ pub(crate) struct Mailbox {
     state: Arc<MailboxState>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct MailboxState {
     waiting_bytes: AtomicUsize,
-    is_full: AtomicBool,
+    /// The sum of [`Delivery::own_bytes`], and the memory that is reserved for it.
+    own: Mutex<(usize, Reservation)>,
+    /// Ends the connection. That frees what waits for it.
+    close: CancellationToken,
 }
 
 impl Mailbox {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<Delivery>) {
+    /// `close` is cancelled when a message is lost.
+    pub(crate) fn new(
+        budget: &ReplyBudget,
+        close: CancellationToken,
+    ) -> (Self, mpsc::Receiver<Delivery>) {
         let (sender, receiver) = mpsc::channel(MAX_WAITING);
-        (Self { sender, state: Arc::default() }, receiver)
+        let own = Mutex::new((0, budget.reservation()));
+        let state = MailboxState { waiting_bytes: AtomicUsize::new(0), own, close };
+        (Self { sender, state: Arc::new(state) }, receiver)
     }
 
-    /// Returns whether there was room.
-    fn put(&self, delivery: Delivery) -> bool {
-        let bytes = delivery.message.text.len();
-        let waiting = self.state.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let is_put = waiting + bytes <= MAX_WAITING_BYTES && self.sender.try_send(delivery).is_ok();
+    /// Returns whether there was room. If the budget for replies is used up, only a client that is not behind has room.
+    fn put(&self, delivery: Delivery, is_in_budget: bool) -> bool {
+        let waiting = self.state.waiting_bytes.fetch_add(delivery.bytes(), Ordering::Relaxed);
+        let (own_bytes, reservation) = &mut *self.state.own.lock();
+        *own_bytes += delivery.own_bytes();
+        let is_in_budget = reservation.grow_to(*own_bytes).is_ok() && is_in_budget;
+        let is_put = !self.state.close.is_cancelled()
+            && (waiting == 0 || is_in_budget && waiting + delivery.bytes() <= MAX_WAITING_BYTES)
+            && self.sender.try_send(delivery).is_ok();
         if !is_put {
-            self.state.is_full.store(true, Ordering::Relaxed);
+            self.state.close.cancel();
         }
         is_put
     }
 
     /// Notes that the client has taken a message out.
     pub(crate) fn note_taken(&self, delivery: &Delivery) {
-        self.state.waiting_bytes.fetch_sub(delivery.message.text.len(), Ordering::Relaxed);
-    }
-
-    /// Whether there was no room for a message, which is lost.
-    pub(crate) fn has_lost_messages(&self) -> bool {
-        self.state.is_full.load(Ordering::Relaxed)
+        self.state.waiting_bytes.fetch_sub(delivery.bytes(), Ordering::Relaxed);
+        let (own_bytes, reservation) = &mut *self.state.own.lock();
+        *own_bytes -= delivery.own_bytes();
+        reservation.set(*own_bytes);
     }
 }
 
@@ -114,18 +158,43 @@ pub(crate) struct Subscribers(Mutex<Subscriptions>);
 #[derive(Debug, Default)]
 struct Subscriptions {
     channels: HashMap<Bytes, Receivers>,
-    patterns: BTreeMap<Bytes, Receivers>,
+    patterns: BTreeMap<Bytes, (Glob, Receivers)>,
+    /// The memory of the patterns.
+    pattern_bytes: usize,
 }
 
 impl Subscribers {
-    pub(crate) fn add(&self, name: Bytes, is_pattern: bool, client: u64, to: Mailbox) {
+    pub(crate) fn add_channel(&self, name: Bytes, client: u64, to: Mailbox) {
+        self.0.lock().channels.entry(name).or_default().insert(client, to);
+    }
+
+    /// Subscribes a client to all of these patterns, or to none.
+    pub(crate) fn add_patterns(
+        &self,
+        names: &[Bytes],
+        client: u64,
+        to: &Mailbox,
+    ) -> Result<(), CommandError> {
         let mut all = self.0.lock();
-        let receivers = if is_pattern {
-            all.patterns.entry(name).or_default()
-        } else {
-            all.channels.entry(name).or_default()
-        };
-        receivers.insert(client, to);
+        let (mut new, mut bytes) = (BTreeMap::new(), all.pattern_bytes);
+        for name in names.iter().filter(|name| !all.patterns.contains_key(*name)) {
+            if let Entry::Vacant(entry) = new.entry(name.clone()) {
+                bytes += entry.insert((Glob::new(name)?, Receivers::new())).0.memory_bytes();
+            }
+            if bytes > MAX_PATTERN_BYTES {
+                return Err(CommandError::new(
+                    "ERR the clients of this node have subscribed to too many patterns (16 MiB); use channels",
+                ));
+            }
+        }
+        all.pattern_bytes = bytes;
+        all.patterns.extend(new);
+        for name in names {
+            if let Some((_, receivers)) = all.patterns.get_mut(name) {
+                receivers.insert(client, to.clone());
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn remove(&self, name: &Bytes, is_pattern: bool, client: u64) {
@@ -135,8 +204,10 @@ impl Subscribers {
             receivers.is_empty()
         };
         if is_pattern {
-            if all.patterns.get_mut(name).is_some_and(left) {
-                all.patterns.remove(name);
+            if all.patterns.get_mut(name).is_some_and(|(_, receivers)| left(receivers))
+                && let Some((glob, _)) = all.patterns.remove(name)
+            {
+                all.pattern_bytes -= glob.memory_bytes();
             }
         } else if all.channels.get_mut(name).is_some_and(left) {
             all.channels.remove(name);
@@ -145,41 +216,28 @@ impl Subscribers {
 
     /// How many deliveries a message to this channel would be.
     pub(crate) fn count(&self, channel: &[u8]) -> u64 {
-        let all = self.0.lock();
-        let matching = all.patterns.iter().filter(|(pattern, _)| glob::matches(pattern, channel));
-        let with_pattern: usize = matching.map(|(_, receivers)| receivers.len()).sum();
-        (all.channels.get(channel).map_or(0, BTreeMap::len) + with_pattern) as u64
+        self.0.lock().receivers(channel).map(|(_, receivers)| receivers.len() as u64).sum()
     }
 
-    /// Hands a message over. Returns how many deliveries there were. A client whose mailbox is full gets nothing any more.
-    pub(crate) fn deliver(&self, message: &Message) -> u64 {
-        let mut all = self.0.lock();
-        let Subscriptions { channels, patterns } = &mut *all;
+    /// Hands a message over. Returns how many deliveries there were. A client whose mailbox is full is disconnected.
+    pub(crate) fn deliver(&self, message: Message, budget: &ReplyBudget) -> u64 {
+        let mut reservation = budget.reservation();
+        let is_in_budget = reservation.grow_to(message.text.len()).is_ok();
+        reservation.set(message.text.len());
+        let message = Message { text: reservation.attach(message.text), ..message };
         let mut count = 0;
-        let mut deliver = |pattern: Option<&Bytes>, receivers: &mut Receivers| {
-            receivers.retain(|_, receiver| {
+        for (pattern, receivers) in self.0.lock().receivers(&message.channel) {
+            for receiver in receivers.values() {
                 let delivery = Delivery { pattern: pattern.cloned(), message: message.clone() };
-                let is_delivered = receiver.put(delivery);
-                count += u64::from(is_delivered);
-                is_delivered
-            });
-        };
-        if let Some(receivers) = channels.get_mut(&message.channel) {
-            deliver(None, receivers);
-        }
-        for (pattern, receivers) in patterns {
-            if glob::matches(pattern, &message.channel) {
-                deliver(Some(pattern), receivers);
+                count += u64::from(receiver.put(delivery, is_in_budget));
             }
         }
         count
     }
 
-    /// The channels with subscribers that have this pattern.
-    pub(crate) fn channels(&self, pattern: Option<&[u8]>) -> Vec<Bytes> {
-        let all = self.0.lock();
-        let is_wanted = |name: &&Bytes| pattern.is_none_or(|pattern| glob::matches(pattern, name));
-        all.channels.keys().filter(is_wanted).cloned().collect()
+    /// The channels with subscribers.
+    pub(crate) fn channels(&self) -> Vec<Bytes> {
+        self.0.lock().channels.keys().cloned().collect()
     }
 
     /// The number of clients that have subscribed to exactly this channel.
@@ -192,22 +250,36 @@ impl Subscribers {
     }
 }
 
+impl Subscriptions {
+    /// Who gets a message to this channel, each with the pattern that it matches, if any.
+    fn receivers(&self, channel: &[u8]) -> impl Iterator<Item = (Option<&Bytes>, &Receivers)> {
+        let direct = self.channels.get(channel).map(|receivers| (None, receivers));
+        let matching = self.patterns.iter().filter(|(_, (glob, _))| glob.matches(channel));
+        direct.into_iter().chain(matching.map(|(name, (_, receivers))| (Some(name), receivers)))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn budget(max: usize) -> ReplyBudget {
+        let budget = ReplyBudget::default();
+        budget.set_max(max);
+        budget
+    }
+
     #[test]
     fn a_message_reaches_who_has_subscribed_to_its_channel_or_a_pattern() {
-        let (subscribers, message) =
-            (Subscribers::default(), Message { channel: "news".into(), text: "x".into() });
+        let (subscribers, budget) = (Subscribers::default(), budget(1 << 20));
+        let message = Message::new(b"news", b"x").unwrap();
         assert_eq!(Message::decode(&message.encode()), Some(message.clone()));
         assert_eq!(Message::decode(&Bytes::from_static(&[0, 0, 0, 9, 1])), None);
-        let (to, mut from) = Mailbox::new();
-        subscribers.add("news".into(), false, 1, to.clone());
-        subscribers.add("n*".into(), true, 1, to.clone());
-        subscribers.add("old*".into(), true, 1, to);
-        assert_eq!((subscribers.count(b"news"), subscribers.deliver(&message)), (2, 2));
-        let mut reply = Reply::new(false);
+        let (to, mut from) = Mailbox::new(&budget, CancellationToken::new());
+        subscribers.add_channel("news".into(), 1, to.clone());
+        subscribers.add_patterns(&["n*".into(), "old*".into()], 1, &to).unwrap();
+        assert_eq!((subscribers.count(b"news"), subscribers.deliver(message, &budget)), (2, 2));
+        let mut reply = Reply::new(&budget, false);
         from.try_recv().unwrap().push(&mut reply);
         from.try_recv().unwrap().push(&mut reply);
         let text = String::from_utf8(reply.bytes).unwrap();
@@ -217,21 +289,41 @@ mod tests {
         );
         subscribers.remove(&"news".into(), false, 1);
         assert_eq!(
-            (subscribers.count(b"news"), subscribers.channels(None).len(), subscribers.patterns()),
+            (subscribers.count(b"news"), subscribers.channels().len(), subscribers.patterns()),
             (1, 0, 2)
         );
     }
 
     #[test]
-    fn a_client_that_does_not_read_loses_its_subscriptions() {
-        let text = Bytes::from(vec![0; 1 << 20]);
-        let (subscribers, message) =
-            (Subscribers::default(), Message { channel: "news".into(), text });
-        let (to, mut from) = Mailbox::new();
-        subscribers.add("news".into(), false, 1, to.clone());
-        assert_eq!(subscribers.deliver(&message), 1);
-        to.note_taken(&from.try_recv().unwrap());
-        let delivered = (0..100).map(|_| subscribers.deliver(&message)).sum::<u64>();
-        assert_eq!((delivered, to.has_lost_messages()), (32, true));
+    fn a_client_that_does_not_read_is_disconnected_at_its_limit_or_at_that_of_all() {
+        for (max, text_bytes, expected) in
+            [(1 << 30, 1 << 20, 31), (4 << 20, 1 << 20, 4), (1 << 20, 50_000, 20)]
+        {
+            let (subscribers, budget) = (Subscribers::default(), budget(max));
+            let close = CancellationToken::new();
+            let (to, from) = Mailbox::new(&budget, close.clone());
+            subscribers.add_channel("news".into(), 1, to);
+            let message = Message::new(b"news", &vec![0; text_bytes]).unwrap();
+            let delivered: u64 =
+                (0..100).map(|_| subscribers.deliver(message.clone(), &budget)).sum();
+            assert_eq!((delivered, close.is_cancelled()), (expected, true));
+            drop((subscribers, from));
+            assert_eq!(budget.used(), 0);
+        }
+    }
+
+    #[test]
+    fn patterns_take_a_limited_amount_of_memory() {
+        let subscribers = Subscribers::default();
+        let (to, _from) = Mailbox::new(&budget(0), CancellationToken::new());
+        let names: Vec<Bytes> = (0..5_000).map(|number| format!("*?{number}*").into()).collect();
+        assert!(subscribers.add_patterns(&names, 1, &to).is_err());
+        assert_eq!(subscribers.patterns(), 0);
+        for some in names.chunks(2_500) {
+            subscribers.add_patterns(some, 1, &to).unwrap();
+            for name in some {
+                subscribers.remove(name, true, 1);
+            }
+        }
     }
 }

@@ -53,7 +53,8 @@ impl RedisSecurity {
 /// If the listener does not work.
 pub async fn serve(
     listener: TcpListener,
-    (api, programs): (Arc<dyn ClientApi>, RedisPrograms),
+    api: Arc<dyn ClientApi>,
+    programs: RedisPrograms,
     options: LiveOptions,
     security: RedisSecurity,
     shutdown: Shutdown,

@@ -14,16 +14,19 @@ use crate::adapters::clients::access::{AccessControl, AuthorizedClient};
 use crate::adapters::clients::admission::RequestSlots;
 use crate::adapters::clients::metrics::{ClientCall, Metrics, Outcome};
 use crate::adapters::clients::options::LiveOptions;
+use crate::adapters::clients::reply_budget::UNCOUNTED_BYTES;
 use crate::adapters::clients::slow_log::RequestDetails;
-use crate::adapters::resp::commands::batch::{Batch, Caller, code, take_replies};
+use crate::adapters::resp::commands::batch::{Batch, Caller, code};
 use crate::adapters::resp::commands::command::{Command, Flags, Run, SessionCall};
-use crate::adapters::resp::commands::context::{check_access, check_arity, refused};
+use crate::adapters::resp::commands::context::{check_arity, refused};
 use crate::adapters::resp::commands::databases;
+use crate::adapters::resp::commands::permissions::check_access;
 use crate::adapters::resp::commands::watched::WatchedKeys;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::domain::{Access, Key};
 use crate::ports::{ClientApi, Program, ProgramAnswer, RequestOptions, Verdict};
 
+use super::client_stream;
 use super::clients::ClientInfo;
 use super::coalescer::Coalescer;
 use super::messages::{Delivery, Mailbox};
@@ -31,6 +34,10 @@ use super::shared::Shared;
 
 /// Replies are sent when they have this length, even if more commands or messages wait.
 pub(super) const SENT_BYTES: usize = 256 * 1_024;
+
+pub(super) const NO_PENDING_BYTES: CommandError = CommandError::new(
+    "BUSY commands, subscriptions and watched keys of clients use up max_pending_bytes; try again later",
+);
 
 /// How long a token may still be used after it was revoked.
 const CHECKED_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -68,7 +75,7 @@ pub(crate) enum ReplyMode {
 #[derive(Default)]
 pub(crate) struct Queued {
     pub(crate) commands: Vec<(&'static Command, Vec<Vec<u8>>)>,
-    bytes: usize,
+    pub(crate) bytes: usize,
     pub(crate) has_failed: bool,
 }
 
@@ -86,7 +93,11 @@ pub(crate) struct Session {
     pub(crate) watched: WatchedKeys,
     pub(crate) channels: BTreeSet<Bytes>,
     pub(crate) patterns: BTreeSet<Bytes>,
+    /// The memory that the channels and patterns take.
+    pub(crate) subscribed_bytes: usize,
     pub(crate) inbox: (Mailbox, mpsc::Receiver<Delivery>),
+    /// Whether its token no longer allows what it had subscribed to. Then the connection ends.
+    has_lost_subscriptions: bool,
     /// Whether it has waited for other clients, and tries again.
     pub(crate) is_waiting: bool,
     /// The key that this client has written last.
@@ -97,17 +108,19 @@ impl Session {
     pub(crate) fn new(services: Arc<Services>, info: Arc<ClientInfo>) -> Self {
         Self {
             client: services.access.without_token(),
+            reply: Reply::new(&services.shared.reply_budget, false),
+            inbox: Mailbox::new(&services.shared.reply_budget, info.kill.clone()),
             services,
             info,
             token: None,
             db: 0,
-            reply: Reply::new(false),
             reply_mode: ReplyMode::On,
             queued: None,
             watched: WatchedKeys::new(),
             channels: BTreeSet::new(),
             patterns: BTreeSet::new(),
-            inbox: Mailbox::new(),
+            subscribed_bytes: 0,
+            has_lost_subscriptions: false,
             is_waiting: false,
             last_written: None,
         }
@@ -128,6 +141,22 @@ impl Session {
 
     pub(crate) fn is_subscribed(&self) -> bool {
         !self.channels.is_empty() || !self.patterns.is_empty()
+    }
+
+    /// The memory of its transaction, subscriptions and watched keys. It counts towards `max_pending_bytes`.
+    pub(crate) fn state_bytes(&self) -> usize {
+        let watched: usize = self.watched.keys().map(|key| held_bytes(key.stored())).sum();
+        self.queued.as_ref().map_or(0, |queued| queued.bytes) + self.subscribed_bytes + watched
+    }
+
+    /// Fails if its [state](Self::state_bytes) may not grow by so many bytes.
+    pub(crate) fn check_room(&self, bytes: usize) -> Result<(), CommandError> {
+        let used = self.services.metrics.pending_bytes.load(Ordering::Relaxed);
+        let fits = used + bytes <= self.services.options.max_pending_bytes();
+        if fits || self.state_bytes() + bytes <= client_stream::UNCOUNTED_BYTES {
+            return Ok(());
+        }
+        Err(NO_PENDING_BYTES)
     }
 
     /// Whether a command can be carried out together with others. If not, it is refused here, or concerns the connection.
@@ -160,27 +189,25 @@ impl Session {
             }
             Err(_) => RequestDetails::default(),
         };
-        let (outcomes, is_partial) = match result {
-            Ok(ProgramAnswer { reply, verdict: Verdict::Success, .. }) => {
-                (take_replies(reply, commands.len(), &mut self.reply), false)
-            }
-            Ok(_) => {
-                let error = CommandError::new(
+        let is_partial = result.as_ref().is_ok_and(|answer| answer.verdict != Verdict::Success);
+        let outcomes = result.and_then(|answer| {
+            if is_partial {
+                return Err(CommandError::new(
                     "NOREPLICAS fewer nodes than required answered in time; a write may have taken effect",
-                );
-                (0..replies).for_each(|_| self.reply.error(&error));
-                (Bytes::new(), true)
+                ));
             }
-            Err(error) => {
-                (0..replies).for_each(|_| self.reply.error(&error));
-                let outcome = 1 + error.code() as u8;
-                (vec![outcome; commands.len()].into(), false)
-            }
-        };
+            batch.take_replies(answer.reply, &mut self.reply).ok_or(CommandError::new(
+                "BUSY the reply was dropped, because other replies use up max_reply_memory; a write may have taken effect",
+            ))
+        });
+        let outcomes = outcomes.unwrap_or_else(|error| {
+            (0..replies).for_each(|_| self.reply.error(&error));
+            if is_partial { Vec::new() } else { vec![1 + error.code() as u8; commands.len()] }
+        });
         let rest = batch.rest(&outcomes);
         let later = rest.as_ref().map_or(0, |rest| rest.commands.len());
         let done = commands.get(..commands.len() - later).unwrap_or_default();
-        self.count(done, (&outcomes, is_partial), begun, || RequestDetails {
+        self.count(done, &outcomes, is_partial, begun, || RequestDetails {
             key: batch.last_key(|_| true),
             ..details
         });
@@ -203,7 +230,8 @@ impl Session {
     fn count(
         &self,
         commands: &[(&'static Command, Range<usize>)],
-        (outcomes, is_partial): (&[u8], bool),
+        outcomes: &[u8],
+        is_partial: bool,
         begun: Instant,
         details: impl FnOnce() -> RequestDetails,
     ) {
@@ -234,20 +262,26 @@ impl Session {
             None => Err(unknown(name, arguments.get(1..).unwrap_or_default())),
             Some(command) => self.handle_known(command, arguments).await,
         };
-        let flow = match &result {
-            Ok(flow) => *flow,
+        match result {
+            Ok(flow) => {
+                self.services.metrics.record(ClientCall::Other, Outcome::Success, begun.elapsed());
+                flow
+            }
             Err(error) => {
-                if let Some(queued) = &mut self.queued {
-                    queued.has_failed = true;
-                }
-                self.reply.error(error);
+                self.refuse(&error, begun);
                 Flow::Continue
             }
-        };
-        let outcome =
-            result.map_or_else(|error| Outcome::Refused(error.code()), |_| Outcome::Success);
+        }
+    }
+
+    /// Answers a command with an error. A transaction that has begun will fail.
+    pub(crate) fn refuse(&mut self, error: &CommandError, begun: Instant) {
+        if let Some(queued) = &mut self.queued {
+            queued.has_failed = true;
+        }
+        self.reply.error(error);
+        let outcome = Outcome::Refused(error.code());
         self.services.metrics.record(ClientCall::Other, outcome, begun.elapsed());
-        flow
     }
 
     async fn handle_known(
@@ -262,7 +296,7 @@ impl Session {
         if let Run::Refused(reason) = command.run {
             return Err(refused(command.name, reason));
         }
-        check_access(&self.access(), self.db, command, arguments)?;
+        check_access(&self.access(), command, arguments)?;
         self.info.texts.lock().last_command = command.name;
         let is_control = matches!(
             command.run,
@@ -286,11 +320,22 @@ impl Session {
             return Err(text.into());
         }
         match command.run {
-            Run::Session(call) => self.call(call, arguments).await,
+            Run::Session(call) => {
+                let begun = self.reply.bytes.len();
+                let flow = self.call(call, arguments).await;
+                // Subscriptions and transactions have taken effect, and short replies are always sent.
+                let is_long = self.reply.bytes.len() - begun > UNCOUNTED_BYTES;
+                if is_long && !command.is_about_channels() && call != SessionCall::Exec {
+                    self.reply.reserve(0);
+                }
+                let Some(no_room) = self.reply.refused else { return flow };
+                self.reply.truncate(begun);
+                Err(no_room.into())
+            }
             _ if command.name == "ping" && self.is_subscribed() && !self.reply.is_resp3 => {
                 self.reply.array(2);
-                self.reply.bulk("pong");
-                self.reply.bulk(arguments.get(1).copied().unwrap_or_default());
+                self.reply.short_bulk("pong");
+                self.reply.short_bulk(arguments.get(1).copied().unwrap_or_default());
                 Ok(Flow::Continue)
             }
             _ => {
@@ -325,14 +370,12 @@ impl Session {
         command: &'static Command,
         arguments: &[&[u8]],
     ) -> Result<Flow, CommandError> {
-        let may_run = match command.run {
-            Run::Session(call) => {
-                matches!(call, SessionCall::Publish | SessionCall::Select | SessionCall::Wait)
-            }
-            _ => true,
-        };
-        if !may_run {
-            return Err(CommandError::new("ERR Command not allowed inside a transaction"));
+        if !command.works_in_transactions() {
+            let name = command.name;
+            return Err(format!(
+                "ERR Command not allowed inside a transaction: '{name}' concerns a connection or one node; send it outside of MULTI"
+            )
+            .into());
         }
         let limit = self.services.options.max_body_bytes();
         if let Some(queued) = &mut self.queued {
@@ -352,15 +395,30 @@ impl Session {
         databases::key(self.db, name)
     }
 
-    /// A token can be revoked while its client is connected. Then its commands are refused. A subscriber sends none, so it is
-    /// disconnected.
+    /// Changes who the client is. As in Redis, it is disconnected if it has subscriptions that it may not have any more.
+    pub(crate) fn set_client(&mut self, client: Option<AuthorizedClient>) {
+        let access = client.as_ref().map(AuthorizedClient::access);
+        let is_same = self.client.as_ref().map(AuthorizedClient::access) == access;
+        self.client = client;
+        if is_same {
+            return;
+        }
+        self.info.texts.lock().token = access.as_ref().and_then(Access::name).map(str::to_owned);
+        if self.is_subscribed() && !access.is_some_and(|it| self.may_keep_subscriptions(&it)) {
+            self.leave_channels();
+            self.has_lost_subscriptions = true;
+        }
+    }
+
+    /// A token can be changed or revoked while its client is connected.
     pub(crate) fn check_token(&mut self) -> Flow {
         let Some((token, checked)) = &mut self.token else { return Flow::Continue };
         if checked.elapsed() > CHECKED_AGAIN_AFTER {
             *checked = Instant::now();
-            self.client = self.services.access.identify(token).ok();
+            let client = self.services.access.identify(token).ok();
+            self.set_client(client);
         }
-        if self.client.is_none() && self.is_subscribed() { Flow::Close } else { Flow::Continue }
+        if self.has_lost_subscriptions { Flow::Close } else { Flow::Continue }
     }
 }
 
@@ -369,6 +427,11 @@ impl Drop for Session {
         self.leave_channels();
         self.services.shared.clients.disconnect(self.info.id);
     }
+}
+
+/// The memory that a subscription or a watched key with this name takes, roughly.
+pub(super) const fn held_bytes(name: &[u8]) -> usize {
+    name.len() + 256
 }
 
 fn is_allowed_while_subscribed(command: &Command) -> bool {

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use tokio::time::{Instant, sleep};
 
-use crate::adapters::resp::commands::batch::Batch;
 use crate::adapters::resp::commands::command::SessionCall;
 use crate::adapters::resp::commands::context::{integer, is, positive};
 use crate::adapters::resp::commands::keys::database;
@@ -20,16 +19,19 @@ use crate::adapters::resp::commands::watched::Watched;
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::scripts::engine::REDIS_VERSION;
-use crate::domain::Key;
+use crate::domain::{Key, OpKind};
 use crate::ports::{CopyState, Program, RequestOptions, Transaction};
 
 use super::messages::{Mailbox, Message};
-use super::session::{Flow, Queued, ReplyMode, Session};
+use super::session::{Flow, Queued, ReplyMode, Session, held_bytes};
 
 type Called = Result<Flow, CommandError>;
 
 /// How often `WAIT` asks the other nodes.
 const ASKED_EVERY: Duration = Duration::from_millis(10);
+
+/// The longest name of a client or its library, in bytes.
+const MAX_CLIENT_TEXT_BYTES: usize = 1_024;
 
 /// How many keys a client can watch.
 const MAX_WATCHED: usize = 10_000;
@@ -77,8 +79,7 @@ impl Session {
                 }
             }
             SessionCall::Publish => {
-                let (channel, text) = (a[1].to_vec().into(), a[2].to_vec().into());
-                let message = Message { channel, text }.encode();
+                let message = Message::new(a[1], a[2])?.encode();
                 let count = self.services.api.publish(message).await;
                 self.reply.integer(count.cast_signed());
             }
@@ -118,13 +119,13 @@ impl Session {
 
     fn reset(&mut self) {
         self.leave_channels();
-        self.inbox = Mailbox::new();
+        self.inbox = Mailbox::new(&self.services.shared.reply_budget, self.info.kill.clone());
         self.token = None;
         (self.queued, self.reply.is_resp3, self.reply_mode) = (None, false, ReplyMode::On);
         self.watched.clear();
         self.info.is_resp3.store(false, Ordering::Relaxed);
         self.info.texts.lock().name.clear();
-        self.client = self.services.access.without_token();
+        self.set_client(self.services.access.without_token());
         self.select(0);
         self.reply.simple("RESET");
     }
@@ -151,7 +152,8 @@ impl Session {
         let client = self.services.access.identify(token).map_err(|_| {
             CommandError::new("WRONGPASS invalid username-password pair or user is disabled.")
         })?;
-        (self.client, self.token) = (Some(client), Some((token.to_vec(), Instant::now())));
+        self.set_client(Some(client));
+        self.token = Some((token.to_vec(), Instant::now()));
         Ok(())
     }
 
@@ -240,7 +242,8 @@ impl Session {
             .collect();
         let selected = commands.iter().rfind(|(command, _)| command.name == "select");
         let selected = selected.and_then(|(_, a)| database(a[1]).ok());
-        let batch = Batch { watched: Some(watched), ..self.batch_of(&commands) };
+        let mut batch = self.batch_of(&commands);
+        batch.watched = Some(watched);
         let begun = self.reply.bytes.len();
         self.run(batch).await;
         let reply = self.reply.bytes.get(begun..).unwrap_or_default();
@@ -261,9 +264,13 @@ impl Session {
         if self.watched.len() + keys.len() > MAX_WATCHED {
             return Err(format!("ERR a client can watch at most {MAX_WATCHED} keys").into());
         }
+        self.check_room(keys.iter().map(|key| held_bytes(key.stored())).sum())?;
         let looking = Arc::new(ReadWatchedKeys(keys.clone()));
         let answer = self.services.api.run(looking, RequestOptions::default()).await?;
         let mut states = answer.reply;
+        if states.try_get_u8() == Ok(REFUSED) {
+            return Err(String::from_utf8_lossy(&states).into_owned().into());
+        }
         for key in keys {
             let seen = Watched::decode(&mut states)
                 .ok_or(CommandError::new("LOADING the node is not ready"))?;
@@ -297,6 +304,9 @@ impl Session {
 
 /// A name that a client gives itself, or a library.
 pub(super) fn client_text(text: &[u8], what: &str) -> Result<String, CommandError> {
+    if text.len() > MAX_CLIENT_TEXT_BYTES {
+        return Err(format!("ERR {what} can have at most {MAX_CLIENT_TEXT_BYTES} bytes").into());
+    }
     let is_visible = text.iter().all(u8::is_ascii_graphic);
     let text = std::str::from_utf8(text).ok().filter(|_| is_visible);
     let wrong = || format!("ERR {what} cannot contain spaces, newlines or special characters.");
@@ -309,13 +319,18 @@ pub(super) fn unknown_subcommand(command: &str, name: &[u8]) -> CommandError {
         .into()
 }
 
-/// Reads what keys are now, for `WATCH`.
+/// Reads what keys are now, for `WATCH`. The reply is a zero byte and their states, or [`REFUSED`] and an error.
 struct ReadWatchedKeys(Vec<Key>);
+
+const REFUSED: u8 = 1;
 
 impl Program for ReadWatchedKeys {
     fn run(&self, data: &mut dyn Transaction) -> Vec<u8> {
-        let mut states = Vec::new();
+        let mut states = vec![0];
         for key in &self.0 {
+            if let Err(veto) = data.declare(OpKind::Get, key) {
+                return [&[REFUSED], CommandError::from(veto).0.as_bytes()].concat();
+            }
             Watched::of(data, key).encode(&mut states);
         }
         states

@@ -5,29 +5,43 @@
     reason = "the number of arguments is checked before a command runs"
 )]
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 
+use crate::adapters::resp::commands::command::Command;
 use crate::adapters::resp::commands::context::is;
+use crate::adapters::resp::commands::permissions::check_access;
+use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::CommandError;
+use crate::domain::Access;
 
-use super::session::{SENT_BYTES, Session};
+use super::messages::check_name;
+use super::session::{SENT_BYTES, Session, held_bytes};
 use super::session_calls::unknown_subcommand;
 
-/// The maximum number of channels and patterns of a client, and the maximum length of each, in bytes.
+/// The maximum number of channels and patterns of a client.
 const MAX_SUBSCRIPTIONS: usize = 65_536;
-const MAX_NAME_BYTES: usize = 1_024;
 
 impl Session {
     /// Subscribes to all of these channels or patterns. After an error, it has subscribed to none.
     pub(super) fn subscribe(&mut self, a: &[&[u8]]) -> Result<(), CommandError> {
         let is_pattern = is(a[0], "psubscribe");
         self.check_subscriptions(&a[1..], is_pattern)?;
-        for name in &a[1..] {
-            let name = Bytes::copy_from_slice(name);
-            let (subscribers, to) = (&self.services.shared.subscribers, self.inbox.0.clone());
-            subscribers.add(name.clone(), is_pattern, self.info.id, to);
-            let names = if is_pattern { &mut self.patterns } else { &mut self.channels };
-            names.insert(name.clone());
+        let names: Vec<Bytes> = a[1..].iter().map(|name| Bytes::copy_from_slice(name)).collect();
+        let subscribers = &self.services.shared.subscribers;
+        if is_pattern {
+            subscribers.add_patterns(&names, self.info.id, &self.inbox.0)?;
+        } else {
+            for name in &names {
+                subscribers.add_channel(name.clone(), self.info.id, self.inbox.0.clone());
+            }
+        }
+        for name in names {
+            let held = if is_pattern { &mut self.patterns } else { &mut self.channels };
+            if held.insert(name.clone()) {
+                self.subscribed_bytes += held_bytes(&name);
+            }
             self.tell_subscription(
                 if is_pattern { "psubscribe" } else { "subscribe" },
                 Some(&name),
@@ -36,16 +50,22 @@ impl Session {
         Ok(())
     }
 
+    /// Whether this access would allow all subscriptions that the client has.
+    pub(super) fn may_keep_subscriptions(&self, access: &Access) -> bool {
+        let allows = |name: &[u8], argument: &Bytes| {
+            Command::find(name)
+                .is_some_and(|it| check_access(access, it, &[name, argument]).is_ok())
+        };
+        self.channels.iter().all(|channel| allows(b"subscribe", channel))
+            && self.patterns.iter().all(|pattern| allows(b"psubscribe", pattern))
+    }
+
     fn check_subscriptions(&self, names: &[&[u8]], is_pattern: bool) -> Result<(), CommandError> {
-        if names.iter().any(|name| name.len() > MAX_NAME_BYTES) {
-            return Err(format!(
-                "ERR a channel or pattern can have at most {MAX_NAME_BYTES} bytes"
-            )
-            .into());
-        }
+        names.iter().try_for_each(|name| check_name(name))?;
         let held = if is_pattern { &self.patterns } else { &self.channels };
-        let new = names.iter().filter(|name| !held.contains(**name)).count();
-        if self.channels.len() + self.patterns.len() + new > MAX_SUBSCRIPTIONS {
+        let new = names.iter().filter(|name| !held.contains(**name));
+        self.check_room(new.clone().map(|name| held_bytes(name)).sum())?;
+        if self.channels.len() + self.patterns.len() + new.count() > MAX_SUBSCRIPTIONS {
             let limit = format!("a connection can have at most {MAX_SUBSCRIPTIONS} subscriptions");
             return Err(format!("ERR {limit}; use patterns, or another connection").into());
         }
@@ -70,15 +90,21 @@ impl Session {
                 self.take_message();
             }
             let held = if is_pattern { &mut self.patterns } else { &mut self.channels };
-            held.remove(&name);
+            if held.remove(&name) {
+                self.subscribed_bytes -= held_bytes(&name);
+            }
             self.tell_subscription(kind, Some(&name));
         }
     }
 
     fn tell_subscription(&mut self, kind: &str, name: Option<&Bytes>) {
         self.reply.push(3);
-        self.reply.bulk(kind);
-        self.reply.optional(name);
+        self.reply.short_bulk(kind);
+        match name {
+            Some(name) => self.reply.short_bulk(name),
+            None => self.reply.null(),
+        }
+        self.info.is_subscribed.store(self.is_subscribed(), Ordering::Relaxed);
         self.reply.count(self.channels.len() + self.patterns.len());
     }
 
@@ -86,7 +112,9 @@ impl Session {
         let subscribers = &self.services.shared.subscribers;
         match (a[1].to_ascii_uppercase().as_slice(), &a[2..]) {
             (b"CHANNELS", rest @ ([] | [_])) => {
-                let channels = subscribers.channels(rest.first().copied());
+                let pattern = Glob::new(rest.first().copied().unwrap_or(b"*"))?;
+                let (mut channels, access) = (subscribers.channels(), self.access());
+                channels.retain(|name| pattern.matches(name) && access.covers_name(name));
                 self.reply.strings(&channels);
             }
             (b"NUMSUB", channels) => {
@@ -105,7 +133,7 @@ impl Session {
 
     /// Adds the messages that have arrived to the reply.
     pub(crate) fn take_messages(&mut self) {
-        while self.is_subscribed() && self.reply.bytes.len() < SENT_BYTES && self.take_message() {}
+        while self.is_subscribed() && self.reply.len() < SENT_BYTES && self.take_message() {}
     }
 
     /// Adds the next message to the replies. Returns `false` if there is none.
@@ -119,6 +147,8 @@ impl Session {
 
     /// Ends all subscriptions.
     pub(crate) fn leave_channels(&mut self) {
+        self.info.is_subscribed.store(false, Ordering::Relaxed);
+        self.subscribed_bytes = 0;
         for (names, is_pattern) in [
             (std::mem::take(&mut self.channels), false),
             (std::mem::take(&mut self.patterns), true),

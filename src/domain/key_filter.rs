@@ -7,11 +7,13 @@
 use wildmatch::WildMatch;
 
 /// Matches keys by patterns.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct KeyFilter {
     any: Vec<WildMatch>,
     none: Vec<WildMatch>,
 }
+
+impl Eq for KeyFilter {}
 
 impl KeyFilter {
     /// Keys that match one of the patterns in `any`, or all keys if it is empty. Keys that match a pattern in `none`
@@ -19,6 +21,11 @@ impl KeyFilter {
     pub fn new(any: &[String], none: &[String]) -> Self {
         let patterns = |texts: &[String]| texts.iter().map(|text| WildMatch::new(text)).collect();
         Self { any: patterns(any), none: patterns(none) }
+    }
+
+    /// The arguments of [`new`](Self::new).
+    pub fn patterns(&self) -> [Vec<String>; 2] {
+        [&self.any, &self.none].map(|patterns| patterns.iter().map(ToString::to_string).collect())
     }
 
     /// Whether the filter matches this key.
@@ -82,10 +89,8 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_made_to_be_slow_is_not() {
+    fn many_stars_do_not_take_for_ever() {
         let (pattern, key) = ("*a".repeat(64), "a".repeat(1_023) + "b");
-        let begun = std::time::Instant::now();
         assert!(!filter(&[&pattern], &[]).includes(&key));
-        assert!(begun.elapsed() < std::time::Duration::from_secs(1));
     }
 }

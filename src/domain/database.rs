@@ -1,0 +1,36 @@
+//! The numbered databases of Redis, as prefixes of keys.
+//!
+//! Database 0 has no prefix. Keys of database n begin with a zero byte, `db`, the number and a zero byte. Tokens and policy
+//! look at the name behind that, so they mean the same in every database.
+
+/// How many there are.
+pub const DATABASES: u32 = 16;
+
+/// What the keys of a database begin with.
+pub fn database_prefix(db: u32) -> Vec<u8> {
+    if db == 0 { Vec::new() } else { format!("\0db{db}\0").into_bytes() }
+}
+
+/// The name of a key in its database.
+pub fn without_database(key: &[u8]) -> &[u8] {
+    match key {
+        [0, b'd', b'b', b'1'..=b'9', 0, name @ ..]
+        | [0, b'd', b'b', b'1', b'0'..=b'5', 0, name @ ..] => name,
+        _ => key,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exactly_the_prefixes_of_the_databases_are_left_out() {
+        for db in 0..200 {
+            let key = [database_prefix(db), b"name".to_vec()].concat();
+            assert_eq!(without_database(&key) == b"name", db < DATABASES, "{db}");
+        }
+        assert_eq!(without_database(b"\0db1\0\0db2\0a"), b"\0db2\0a");
+        assert_eq!(without_database(b"\0db0\0a"), b"\0db0\0a");
+    }
+}
