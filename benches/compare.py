@@ -39,7 +39,7 @@ def run(*argv, **options):
 def build(source, target):
     """The program, without the optimization at link time: it takes long and changes no ratio."""
     options = {"CARGO_PROFILE_BENCH_LTO": "off", "CARGO_PROFILE_BENCH_CODEGEN_UNITS": "16"}
-    argv = ["cargo", "bench", "--bench", "paths", "--no-run", "--target-dir", str(target)]
+    argv = ["cargo", "bench", "--all-features", "--bench", "paths", "--no-run", "--target-dir", str(target)]
     # Otherwise rustix asks the kernel where the vDSO is, and crashes, because valgrind has unmapped it.
     argv += ["--features", "rustix/use-libc-auxv"]
     built = subprocess.run(argv, cwd=source, env={**os.environ, **options}, text=True,

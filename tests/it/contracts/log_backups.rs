@@ -118,6 +118,7 @@ async fn a_backup_beside_appends_and_compactions_is_a_prefix_with_all_that_was_a
 }
 
 #[tokio::test]
+#[ignore = "reads thousands of backups; run by make test-long"]
 async fn a_backup_that_is_cut_off_or_changed_anywhere_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path()).await.unwrap();

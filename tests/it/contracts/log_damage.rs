@@ -19,6 +19,7 @@ use tempfile::TempDir;
 const SECTOR_BYTES: usize = 512;
 
 #[tokio::test]
+#[ignore = "reads thousands of logs; run by make test-long"]
 async fn a_log_cut_at_any_byte_gives_the_records_before_the_cut() {
     let sample = Sample::new().await;
     for length in 0..=sample.bytes.len() {

@@ -70,6 +70,7 @@ struct Attack {
 }
 
 #[tokio::test]
+#[ignore = "a campaign; run by make damage"]
 async fn a_log_of_64_kib_damaged_in_any_way_gives_no_wrong_value() {
     let full = std::env::var_os("LALLY_TEST_DAMAGE").is_some();
     let size = if full { FULL } else { SMALL };

@@ -51,6 +51,7 @@ struct Tally {
 }
 
 #[test]
+#[ignore = "a campaign; run by make kills"]
 fn a_kill_while_a_node_joins_or_is_given_what_it_missed_loses_nothing() {
     let _alone = Turn::alone();
     let rounds: Option<usize> = from_env("LALLY_TEST_HANDOVERS");

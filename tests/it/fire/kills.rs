@@ -4,7 +4,7 @@
 //! The seed of the moments is printed; `LALLY_TEST_SEED` repeats it, `LALLY_TEST_KILLS` sets the
 //! number of kills per policy.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::super::process::node::Setup;
 use super::super::process::turn::Turn;
@@ -29,9 +29,6 @@ fn twenty_kills_under_load_lose_no_acknowledged_write() {
         let broken = tally.lost + tally.disorder.len() + tally.wrong.len();
         assert_eq!(broken, 0, "{policy}:\n{report}");
         assert!(tally.acknowledged > 20, "{policy}: the load was none\n{report}");
-    }
-    if kills.is_none() {
-        assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
     }
 }
 

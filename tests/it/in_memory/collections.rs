@@ -113,6 +113,7 @@ async fn expire(node: &Running, key: &str, ttl: Duration) {
 
 /// There are so many entries that keys and their members are corrected in different steps.
 #[tokio::test(start_paused = true)]
+#[ignore = "writes very many sets; run by make test-long"]
 async fn many_sets_keep_their_members_or_stay_expired_when_the_clock_is_set_back() {
     let (_disk, node) = alone(&MemoryNetwork::new()).await;
     set_ahead(&node, HOUR).await;

@@ -351,6 +351,7 @@ async fn what_two_nodes_exchange_follows_what_differs_and_not_what_they_hold() {
 
 /// Of the values in a bucket, about fifteen here, only the one that differs travels.
 #[tokio::test(start_paused = true)]
+#[ignore = "writes many large values; run by make test-long"]
 async fn large_values_that_are_the_same_stay_where_they_are() {
     const KEYS: u64 = 10_000;
     const DIFFERING: u64 = 20;

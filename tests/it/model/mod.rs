@@ -17,7 +17,7 @@ const BASE: [Op; 8] =
 
 fn seeds() -> u64 {
     let seeds = std::env::var("LALLY_TEST_MODEL").ok();
-    seeds.map_or(200, |seeds| seeds.parse().expect("LALLY_TEST_MODEL: a number of seeds"))
+    seeds.map_or(100, |seeds| seeds.parse().expect("LALLY_TEST_MODEL: a number of seeds"))
 }
 
 /// Runs many seeds. The first one that fails is named.

@@ -49,7 +49,7 @@ struct Outcome {
 }
 
 #[test]
-#[ignore = "needs root, iproute2 and faketime; run by make test-system"]
+#[ignore = "a campaign that needs root and iproute2; run by make faults"]
 fn clients_of_a_cluster_on_a_failing_network_see_what_was_promised() {
     let _alone = Turn::alone();
     let runs: u64 = from_env("LALLY_NET_RUNS").unwrap_or(1);

@@ -3,9 +3,14 @@
 use std::fs;
 use std::process::Command;
 
-use reqwest::header::CONTENT_TYPE;
-use reqwest::{Method, Response, StatusCode};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::client::conn::http1::handshake;
+use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
 use serde_json::json;
+use tokio::net::TcpStream;
 
 use super::node::{Node, Setup};
 use super::ring;
@@ -18,16 +23,29 @@ fn every_byte() -> Vec<u8> {
     (0..=u8::MAX).cycle().take(40_000).collect()
 }
 
-async fn send(node: &Node, method: Method, path: &str, media_type: &str, body: &[u8]) -> Response {
-    let url = format!("http://{}{path}", node.http());
-    let request = reqwest::Client::new().request(method, url).body(body.to_vec());
-    request.header(CONTENT_TYPE, media_type).send().await.unwrap()
+async fn send(
+    node: &Node,
+    method: Method,
+    path: &str,
+    media_type: &str,
+    body: &[u8],
+) -> Response<Bytes> {
+    let stream = TokioIo::new(TcpStream::connect(node.http()).await.unwrap());
+    let (mut sender, connection) = handshake(stream).await.unwrap();
+    let request = Request::builder().method(method).uri(path).header(HOST, "localhost");
+    let request = request.header(CONTENT_TYPE, media_type).body(Full::<Bytes>::from(body.to_vec()));
+    let exchange = async move {
+        let (head, body) = sender.send_request(request.unwrap()).await.unwrap().into_parts();
+        Response::from_parts(head, body.collect().await.unwrap().to_bytes())
+    };
+    // The connection ends when the exchange drops its sender.
+    tokio::join!(exchange, connection).0
 }
 
 async fn read(node: &Node, path: &str) -> (StatusCode, String, Vec<u8>) {
     let response = send(node, Method::GET, path, "", b"").await;
     let media_type = response.headers()[CONTENT_TYPE].to_str().unwrap().to_owned();
-    (response.status(), media_type, response.bytes().await.unwrap().to_vec())
+    (response.status(), media_type, response.body().to_vec())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,7 +57,7 @@ async fn any_bytes_survive_the_other_node_the_log_and_a_restart() {
     let path = format!("{KEY_PATH}?quorum=all");
     let stored = send(&first, Method::PUT, &path, binary, &every_byte()).await;
     assert_eq!(stored.status(), StatusCode::OK);
-    let answer: serde_json::Value = stored.json().await.unwrap();
+    let answer: serde_json::Value = serde_json::from_slice(stored.body()).unwrap();
     assert_eq!(answer["key"], json!({ "base64": KEY_BASE64 }));
     assert_eq!((&answer["value"], &answer["quorum"]["achieved"]), (&json!(null), &json!(2)));
     let expected = (StatusCode::OK, binary.to_owned(), every_byte());

@@ -25,6 +25,7 @@ use super::mutation::metric;
 use super::node::{Node, Setup};
 use super::ring;
 use super::security::{HTTP_TLS, PEER_TLS, TOKENS, certificate, made, member, token};
+use super::turn::Turn;
 use super::wait::{PATIENCE, eventually, is};
 
 /// Who may make a call.
@@ -386,6 +387,7 @@ fn crowd_the_door(addr: SocketAddr, held: usize, over: &AtomicBool) {
 #[test]
 fn strangers_that_crowd_the_port_of_the_peers_keep_no_peer_out() {
     const PLACES: usize = 128;
+    let _alone = Turn::alone();
     let setup = Setup::new();
     made(&setup.run_command(["tls", "init"]));
     let limit = PLACES.to_string();

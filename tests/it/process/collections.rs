@@ -96,6 +96,7 @@ fn a_rate_limiter_counts_each_request_and_begins_again() {
 
 /// `LALLY_TEST_INCREMENTS` increments instead of 20,000.
 #[test]
+#[ignore = "a campaign; run by make increments"]
 fn no_increment_is_lost_while_nodes_are_killed() {
     let expected = results::from_env("LALLY_TEST_INCREMENTS").unwrap_or(20_000_u64);
     let mut nodes = ring::start(3, &[]);

@@ -76,6 +76,7 @@ fn sizes() -> Sizes {
 }
 
 #[test]
+#[ignore = "a campaign; run by make hostile"]
 fn idle_and_slow_connections_are_held_or_refused_and_cost_who_is_served_little() {
     let _alone = Turn::alone();
     let sizes = sizes();

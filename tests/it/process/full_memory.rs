@@ -107,6 +107,7 @@ fn offer(node: &Node, keys: std::ops::Range<usize>) -> (usize, usize) {
 
 /// 10,000,000 keys for 256 MiB by `make hostile`.
 #[test]
+#[ignore = "a campaign; run by make hostile"]
 fn more_keys_than_memory_has_room_for_are_refused_and_the_process_stays_small() {
     let _alone = Turn::alone();
     let offered: usize = results::from_env("LALLY_TEST_OFFERED").unwrap_or(40_000);

@@ -47,6 +47,7 @@ fn load(node: &Node, megabytes: usize) {
 }
 
 #[test]
+#[ignore = "a campaign; run by make join"]
 fn a_large_join_survives_the_death_of_the_member_that_it_fetches_from() {
     let _alone = Turn::alone();
     let megabytes = megabytes();

@@ -213,6 +213,7 @@ struct Log {
 }
 
 #[test]
+#[ignore = "a campaign; run by make large-log"]
 fn a_large_log_is_compacted_beside_writes_and_comes_back() {
     let _alone = Turn::alone();
     let keys = keys();

@@ -109,6 +109,7 @@ fn memory(nodes: &[Node]) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "a campaign; run by make expiry"]
 fn sessions_end_on_time_while_a_node_is_away_and_memory_levels_off() {
     let _alone = Turn::alone();
     let load = Load::of_environment();
@@ -219,6 +220,7 @@ fn reads(node: &Node, during: Duration) -> Vec<Duration> {
 }
 
 #[test]
+#[ignore = "a campaign; run by make expiry"]
 fn very_many_keys_expire_within_a_minute_while_others_are_read() {
     let _alone = Turn::alone();
     let asked = results::from_env::<u64>("LALLY_TEST_EXPIRING");

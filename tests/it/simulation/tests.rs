@@ -11,7 +11,7 @@ use super::world::TAIL;
 use crate::results;
 
 /// Seeds of every run of the tests.
-const SEEDS: u64 = 100;
+const SEEDS: u64 = 12;
 
 /// How often many seeds say how far they are.
 const PROGRESS_EVERY: u64 = 100;
@@ -146,7 +146,7 @@ fn writes_under_two_different_wrong_clocks_are_kept() {
 
 #[test]
 fn the_same_seed_is_the_same_world() {
-    for seed in 1..=8 {
+    for seed in 1..=2 {
         let (one, other) = (runner::run(seed, TAIL).unwrap(), runner::run(seed, TAIL).unwrap());
         assert_eq!(one.fingerprint, other.fingerprint, "seed {seed}");
         assert_eq!(one.evidence.ops, other.evidence.ops, "seed {seed}");

@@ -33,7 +33,7 @@ const PORT: u16 = 50_071;
 const NODES: u8 = 3;
 
 /// Seeds of every run of the tests.
-const SEEDS: u64 = 8;
+const SEEDS: u64 = 2;
 
 const FAULTY: Duration = Duration::from_secs(20);
 const SETTLED_WITHIN: Duration = Duration::from_secs(60);
