@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use super::client::{self, Client};
+use super::client;
 use super::node::{Node, Setup};
 use super::redis::{REDIS, address};
 use super::redis_client::{Redis, Reply};
@@ -98,7 +98,14 @@ fn a_command_without_room_for_its_reply_has_no_effect_through_any_node() {
         for command in ["LPOP jobs", "BLPOP jobs 0", "EVAL return(redis.call('lpop','jobs')) 0"] {
             client.call(command).refused("BUSY replies that clients have not read");
         }
-        Client::get(&mut node.client(), "long").failed(503, "overloaded");
+        let script = "EVAL redis.call('incr','n');redis.call('get','long') 0";
+        client.call(script).refused("BUSY replies that clients have not read");
+        for command in ["MULTI", "INCR n", "GET long", "INCR n"] {
+            client.call(command);
+        }
+        client.call("EXEC").refused("BUSY replies that clients have not read");
+        assert_eq!(client.call("EXISTS n"), Reply::Number(0));
+        node.client().get("long").failed(503, "overloaded");
         drop(silent);
         wait_for_reply_bytes(node, |bytes| bytes == 0);
         assert!(client.call("LPOP jobs") == Reply::text(&long));

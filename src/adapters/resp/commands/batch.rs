@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::adapters::clients::errors::Code;
 use crate::adapters::clients::reply_budget::{Reservation, UNCOUNTED_BYTES};
 use crate::adapters::resp::protocol::parser::Argument;
-use crate::adapters::resp::protocol::reply::Reply;
+use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::Shared;
 use crate::domain::{Access, Key, Role};
 use crate::ports::{Program, Transaction};
@@ -139,6 +139,7 @@ impl Program for Batch {
                 return reply.bytes;
             }
             reply.array(self.commands.len());
+            data.begin();
         }
         let mut context = Context {
             data,
@@ -151,6 +152,7 @@ impl Program for Batch {
             lacked_room: false,
         };
         let mut arguments: Vec<&[u8]> = Vec::with_capacity(8);
+        let mut is_kept = true;
         for (command, range) in &self.commands {
             let is_long = context.reply.bytes.len() > MAX_REPLY_BYTES;
             // Each program has time for one long script.
@@ -163,13 +165,27 @@ impl Program for Batch {
             arguments.extend(self.arguments_of(range));
             let begun = context.reply.bytes.len();
             let outcome = context.execute(command, &arguments);
-            if self.watched.is_none() && begun > 0 && context.lacked_room {
-                // It had no effect, and may fit when the replies before it are sent.
-                context.reply.truncate(begun);
-                outcomes.resize(self.commands.len(), LATER);
-                break;
+            // A command without room for its reply had no effect.
+            match outcome {
+                Err(error) if context.lacked_room && self.watched.is_some() => {
+                    is_kept = false;
+                    context.reply.truncate(0);
+                    context.reply.error(&error);
+                    outcomes = vec![outcome_of(&error); self.commands.len()];
+                    break;
+                }
+                // It may fit when the replies before it are sent.
+                Err(_) if context.lacked_room && begun > 0 => {
+                    context.reply.truncate(begun);
+                    outcomes.resize(self.commands.len(), LATER);
+                    break;
+                }
+                Err(error) => outcomes.push(outcome_of(&error)),
+                Ok(()) => outcomes.push(0),
             }
-            outcomes.push(outcome.map_or_else(|error| 1 + error.code() as u8, |()| 0));
+        }
+        if self.watched.is_some() {
+            context.data.end(is_kept);
         }
         let (mut reply, reservation) = context.reply.into_parts();
         *self.reserved.lock() = Some(reservation);
@@ -282,6 +298,11 @@ pub(crate) fn decode(server: &Arc<Shared>, bytes: &Bytes) -> Option<Batch> {
         batch.push(Command::find(name)?, arguments);
     }
     rest.is_empty().then_some(batch)
+}
+
+/// The outcome of a command that has failed.
+pub(crate) fn outcome_of(error: &CommandError) -> u8 {
+    1 + error.code() as u8
 }
 
 /// The error of a command in the metrics.

@@ -35,6 +35,7 @@ impl Context<'_> {
     /// Carries out a command and writes its reply, which may be an error.
     pub(crate) fn execute(&mut self, command: &Command, arguments: &[&[u8]]) -> Done {
         let begun = self.reply.bytes.len();
+        self.lacked_room = false;
         // A command that fails has written nothing. Scripts decide that themselves.
         let can_be_undone = command.has(Flags::WRITES) && command.group != "scripting";
         if can_be_undone {
@@ -45,7 +46,8 @@ impl Context<'_> {
             Run::Session(call) => general::run_session_call(self, call, arguments),
             Run::Refused(reason) => Err(refused(command.name, reason)),
         });
-        self.lacked_room = !self.reply.reserve(0);
+        // A script can also fail because one of its commands has lacked room.
+        self.lacked_room = !self.reply.reserve(0) || (self.lacked_room && result.is_err());
         let fits = self.reply.refused.map_or(Ok(()), |no_room| Err(no_room.into()));
         let result = self.data.check_writes().map_err(CommandError::from).and(fits).and(result);
         if can_be_undone {

@@ -307,7 +307,8 @@ impl Engine {
             Ok((true, value)) => ResultWriter::new(&self.lua, &mut c.reply).write(&value, 0),
             Ok((false, error)) => {
                 let error = failure(&error, &call.sha);
-                let is_stopped = is_out_of_memory(&error.0) || check_time(&self.lua).is_err();
+                let is_stopped =
+                    c.lacked_room || is_out_of_memory(&error.0) || check_time(&self.lua).is_err();
                 Err(ResultError { error, is_stopped })
             }
             Err(error) => Err(error.into()),

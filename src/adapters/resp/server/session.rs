@@ -16,7 +16,7 @@ use crate::adapters::clients::metrics::{ClientCall, Metrics, Outcome};
 use crate::adapters::clients::options::LiveOptions;
 use crate::adapters::clients::reply_budget::UNCOUNTED_BYTES;
 use crate::adapters::clients::slow_log::RequestDetails;
-use crate::adapters::resp::commands::batch::{Batch, Caller, code};
+use crate::adapters::resp::commands::batch::{Batch, Caller, code, outcome_of};
 use crate::adapters::resp::commands::command::{Command, Flags, Run, SessionCall};
 use crate::adapters::resp::commands::context::{check_arity, refused};
 use crate::adapters::resp::commands::databases;
@@ -202,7 +202,7 @@ impl Session {
         });
         let outcomes = outcomes.unwrap_or_else(|error| {
             (0..replies).for_each(|_| self.reply.error(&error));
-            if is_partial { Vec::new() } else { vec![1 + error.code() as u8; commands.len()] }
+            if is_partial { Vec::new() } else { vec![outcome_of(&error); commands.len()] }
         });
         let rest = batch.rest(&outcomes);
         let later = rest.as_ref().map_or(0, |rest| rest.commands.len());
