@@ -53,7 +53,7 @@ test: ## The tests that need only Linux, bash and curl
 
 # .ci/install installs the programs.
 .PHONY: test-system
-test-system: ## The tests that need root or other programs, such as strace and nginx
+test-system: ## The tests that need root, other programs such as strace and nginx, or the machine for themselves
 	$(IGNORED)
 
 .PHONY: test-long
@@ -66,7 +66,7 @@ test-otel: ## The tests of the feature `otel`
 	$(CARGO) test --features otel --lib --test it -- otel:: traces::
 
 # Each part is a target that also runs alone. .github/workflows/nightly.yml has the same list.
-PARTS ?= check-macos test-otel test-long redis-suite packaging debian containers upgrade \
+PARTS ?= check-macos doc openapi test-otel test-long redis-suite packaging debian containers upgrade \
 	sim faults forgetting dataset join traffic \
 	kills power-cuts syscalls damage large-log \
 	increments expiry hostile \

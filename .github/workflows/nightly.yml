@@ -16,7 +16,7 @@ jobs:
       fail-fast: false
       matrix:
         parts:
-          - check-macos test-otel test-long redis-suite packaging debian containers upgrade
+          - check-macos doc openapi test-otel test-long redis-suite packaging debian containers upgrade
           - sim faults forgetting dataset join traffic
           - kills power-cuts syscalls damage large-log
           - increments expiry hostile

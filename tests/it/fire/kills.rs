@@ -13,6 +13,7 @@ use super::server::Kind;
 use crate::results::{self, from_env, say};
 
 #[test]
+#[ignore = "needs the machine for itself; run by make test-system"]
 fn twenty_kills_under_load_lose_no_acknowledged_write() {
     let _alone = Turn::alone();
     let (seed, kills) = (results::seed(), from_env("LALLY_TEST_KILLS"));

@@ -17,7 +17,7 @@ use crate::results::{self, from_env, say};
 const WINDOW: Duration = Duration::from_secs(2);
 
 #[test]
-#[ignore = "needs root and e2fsprogs; run by make test-system"]
+#[ignore = "a campaign that needs root and e2fsprogs; run by make power-cuts"]
 fn a_power_cut_takes_no_more_than_the_policy_says() {
     let _alone = Turn::alone();
     let (seed, cuts) = (results::seed(), from_env("LALLY_TEST_CUTS"));

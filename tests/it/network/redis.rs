@@ -29,7 +29,7 @@ fn count(addr: SocketAddr) -> (u64, u64) {
 }
 
 #[test]
-#[ignore = "needs root, iproute2 and faketime; run by make test-system"]
+#[ignore = "needs root and iproute2; run by make test-long"]
 fn increments_on_both_sides_of_a_partition_are_added_up() {
     let _turn = Turn::of_this_thread();
     let lab = Lab::build().expect("network namespaces need root and iproute2");

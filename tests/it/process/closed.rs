@@ -385,6 +385,7 @@ fn crowd_the_door(addr: SocketAddr, held: usize, over: &AtomicBool) {
 }
 
 #[test]
+#[ignore = "needs the machine for itself; run by make test-long"]
 fn strangers_that_crowd_the_port_of_the_peers_keep_no_peer_out() {
     const PLACES: usize = 128;
     let _alone = Turn::alone();

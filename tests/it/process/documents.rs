@@ -347,7 +347,7 @@ fn check_value(setting: &str, help: &str) -> Result<(), String> {
 }
 
 #[test]
-#[ignore = "needs redis-cli; run by make test-system"]
+#[ignore = "needs other programs, and takes long; run by make test-long"]
 fn every_block_of_the_documents_does_what_it_is_there_for() {
     let (mut wrong, mut ran) = (Vec::new(), 0);
     for block in blocks() {

@@ -257,6 +257,7 @@ fn at_once(count: usize, seed: u64, each: impl Fn(&mut Mutator) + Sync) {
 }
 
 #[test]
+#[ignore = "a campaign; run by make hostile"]
 fn mutated_requests_and_messages_neither_crash_a_node_nor_hold_it_up_nor_make_it_grow() {
     let _alone = Turn::alone();
     let seed = results::seed();

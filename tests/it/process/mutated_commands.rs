@@ -80,6 +80,7 @@ fn send(addr: SocketAddr, bytes: &[u8]) {
 }
 
 #[test]
+#[ignore = "a campaign; run by make hostile"]
 fn wrong_commands_neither_crash_a_node_nor_hold_it_up_nor_make_it_grow() {
     let _alone = Turn::alone();
     let seed = results::seed();

@@ -306,6 +306,7 @@ fn a_script_can_neither_escape_its_limits_nor_change_what_others_see() {
 
 /// Lua counts neither the time nor the memory of these.
 #[test]
+#[ignore = "waits for the time limit again and again; run by make test-system"]
 fn libraries_and_results_of_scripts_are_bound_by_the_limits() {
     let (node, mut client) = start();
     let tree = "local t = {} for i = 1, 15 do t = {t, t, t, t, t, t} end";

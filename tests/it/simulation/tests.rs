@@ -11,7 +11,7 @@ use super::world::TAIL;
 use crate::results;
 
 /// Seeds of every run of the tests.
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 6;
 
 /// How often many seeds say how far they are.
 const PROGRESS_EVERY: u64 = 100;

@@ -62,7 +62,7 @@ struct Results {
 }
 
 #[test]
-#[ignore = "needs strace; run by make test-system"]
+#[ignore = "a campaign that needs strace; run by make syscalls"]
 fn every_system_call_that_fails_or_kills_a_node_loses_nothing_and_is_not_passed_over_in_silence() {
     let began = Instant::now();
     let is_full = std::env::var_os("LALLY_SYSCALLS").is_some();
