@@ -98,7 +98,7 @@ fn a_command_without_room_for_its_reply_has_no_effect_through_any_node() {
         for command in ["LPOP jobs", "BLPOP jobs 0", "EVAL return(redis.call('lpop','jobs')) 0"] {
             client.call(command).refused("BUSY replies that clients have not read");
         }
-        let script = "EVAL redis.call('incr','n');redis.call('get','long') 0";
+        let script = "EVAL redis.call('incr','n');return(redis.call('get','long')) 0";
         client.call(script).refused("BUSY replies that clients have not read");
         for command in ["MULTI", "INCR n", "GET long", "INCR n"] {
             client.call(command);
