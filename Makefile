@@ -186,6 +186,12 @@ speed: ## Compare nodes and clusters with the bare HTTP stack in three runs of e
 	$(CARGO) build --profile dist --bin lally --example floor
 	benches/speed.py --out $(RESULTS)/speed.md $(OPTIONS)
 
+# Needs python3, redis-server and redis-benchmark.
+.PHONY: costs
+costs: ## CPU time of each Redis command, memory of each type, and stalls, beside redis-server
+	$(CARGO) build --profile dist
+	benches/commands.py --out $(RESULTS)/costs.md $(OPTIONS)
+
 .PHONY: paths
 paths: ## How long each path of a request takes
 	$(CARGO) bench --features benches --bench paths

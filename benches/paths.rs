@@ -16,20 +16,21 @@ use axum::http::{Method, Request};
 use criterion::Criterion;
 use http_body_util::BodyExt;
 use lally::adapters::clock::SystemClock;
+use lally::adapters::dash_store::DashStore;
 use lally::adapters::file_aof::{AofOptions, FileAof, FsyncPolicy};
 use lally::adapters::grpc::{Dial, GrpcOptions, GrpcPeers, ServerOptions, serve_connections};
 use lally::adapters::http::{self, ClientOptions};
 use lally::adapters::memory::{
     MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
 };
-use lally::adapters::table_store::TableStore;
+use lally::app::Keyspace;
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
 use lally::domain::{
     BucketSet, Entry, Fingerprint, Key, KeyedEntry, LocalData, NodeId, QuorumSpec, Start,
     Timestamp, Value, Version,
 };
 use lally::ports::{
-    ClientApi, LogRecord, OpLog, Peer, PeerTransport, ReplayVisitor, RequestOptions, Store,
+    ClientApi, LogRecord, OpLog, Peer, PeerTransport, ReplayVisitor, RequestOptions,
 };
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -112,10 +113,10 @@ fn write(number: u64, time: u64) -> KeyedEntry {
 }
 
 /// A store of [`KEYS`] keys, whose hashes are the same in every run.
-fn store() -> TableStore {
-    let store = TableStore::with_seed(1);
+fn store() -> Keyspace {
+    let store = Keyspace::new(Arc::new(DashStore::new()));
     for number in 0..KEYS {
-        store.merge(write(number, 1));
+        store.merge(&write(number, 1));
     }
     store
 }
@@ -124,7 +125,7 @@ fn store_merge() -> Step {
     let (store, mut time) = (store(), 1);
     Box::new(move || {
         time += 1;
-        black_box(store.merge(write(time % KEYS, time)));
+        black_box(store.merge(&write(time % KEYS, time)));
     })
 }
 
@@ -153,7 +154,7 @@ fn store_scan(under_writes: bool) -> Step {
                 if stop.load(Ordering::Relaxed) {
                     break;
                 }
-                store.merge(write(time % KEYS, time));
+                store.merge(&write(time % KEYS, time));
             }
         });
     }
@@ -227,7 +228,7 @@ async fn nodes(count: u64) -> Vec<Node> {
             claim_identity(&metadata_file, CLUSTER, NodeId::new(id)).await.unwrap();
         let start = Start::decide(last_phase, LocalData::All, id > 1);
         let parts = NodeParts {
-            store: Arc::new(TableStore::with_seed(id)),
+            store: Arc::new(DashStore::new()),
             log: Arc::new(MemoryLog::default()),
             transport: network.transport(&addr, CLUSTER),
             detector: Arc::new(TrustingDetector::new()),

@@ -11,8 +11,9 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use lally::adapters::clock::SystemClock;
+use lally::adapters::dash_store::DashStore;
 use lally::adapters::memory::{
-    MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, MemoryStore, TrustingDetector,
+    MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
 };
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
 use lally::domain::{Key, LocalData, NodeId, Start, Value};
@@ -84,7 +85,7 @@ pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let metadata_file = MemoryMetadata::default();
     let (metadata, last_phase) = claim_identity(&metadata_file, "example", NodeId::new(1)).await?;
     let parts = NodeParts {
-        store: Arc::new(MemoryStore::new()),
+        store: Arc::new(DashStore::new()),
         log: Arc::new(MemoryLog::default()),
         transport: MemoryNetwork::new().transport("alone:1", "example"),
         detector: Arc::new(TrustingDetector::new()),

@@ -1,87 +1,60 @@
-//! A store of the program's own, plugged into a node: here one that counts what clients read.
-//!
-//! A store keeps the contract of [`lally::ports::Store`]; whoever writes one for real runs the suite
-//! in `tests/it/contracts/store.rs` over it.
+//! A store of the program's own, plugged into a node: a sorted map behind one lock.
 //!
 //! ```sh
 //! cargo run --example custom_store
 //! ```
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lally::adapters::clock::SystemClock;
 use lally::adapters::memory::{
-    MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, MemoryStore, TrustingDetector,
+    MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
 };
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
-use lally::domain::{
-    BucketSet, Digest, Key, KeyChange, KeyState, KeyedEntry, LocalData, NodeId, ReadTarget, Start,
-    Timestamp, Value,
-};
-use lally::ports::{Merged, RequestOptions, Store, StoreStats};
+use lally::domain::{Key, KeyHash, LocalData, NodeId, Record, Start, Value};
+use lally::ports::{ChangeRecord, RequestOptions, Store, VisitRecord, store_contract};
 
-/// The store of the tests, and a count. A real one holds the entries itself.
+type Records = BTreeMap<(KeyHash, Vec<u8>), Record>;
+
+/// The simplest store that keeps the contract.
 #[derive(Default)]
-pub struct CountingStore {
-    inner: MemoryStore,
-    reads: AtomicU64,
-}
+pub struct SortedStore(Mutex<Records>);
 
-impl CountingStore {
-    /// How often a client has read.
-    pub fn reads(&self) -> u64 {
-        self.reads.load(Ordering::Relaxed)
+impl SortedStore {
+    fn records(&self) -> MutexGuard<'_, Records> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Store for CountingStore {
-    fn read(&self, key: &Key) -> KeyState {
-        self.inner.read(key)
+impl Store for SortedStore {
+    fn read(&self, hash: KeyHash, key: &[u8]) -> Option<Record> {
+        self.records().get(&(hash, key.to_vec())).cloned()
     }
 
-    fn view(&self, target: &ReadTarget) -> KeyState {
-        self.reads.fetch_add(1, Ordering::Relaxed);
-        self.inner.view(target)
+    fn update(&self, hash: KeyHash, key: &[u8], change: &mut ChangeRecord<'_>) {
+        let (mut records, place) = (self.records(), (hash, key.to_vec()));
+        let mut record = records.remove(&place).unwrap_or_else(|| Record::new(key));
+        change(&mut record);
+        if !record.is_empty() {
+            records.insert(place, record);
+        }
     }
 
-    fn merge(&self, write: KeyedEntry) -> Merged {
-        self.inner.merge(write)
-    }
-
-    fn digest(&self) -> Digest {
-        self.inner.digest()
-    }
-
-    fn bucket_digests(&self) -> Vec<u64> {
-        self.inner.bucket_digests()
-    }
-
-    fn keys_in(&self, buckets: &BucketSet) -> Vec<Key> {
-        self.inner.keys_in(buckets)
-    }
-
-    fn recount(&self, buckets: &BucketSet) -> u64 {
-        self.inner.recount(buckets)
-    }
-
-    fn forget(&self, horizon: Timestamp) -> u64 {
-        self.inner.forget(horizon)
-    }
-
-    fn change(&self, key: &Key, change: &KeyChange) -> bool {
-        self.inner.change(key, change)
-    }
-
-    fn stats(&self) -> StoreStats {
-        self.inner.stats()
+    fn scan(&self, range: RangeInclusive<KeyHash>, visit: &mut VisitRecord<'_>) {
+        let records = self.records();
+        let mut rest = records.range((*range.start(), Vec::new())..);
+        rest.all(|((hash, _), record)| range.contains(hash) && visit(*hash, record));
     }
 }
 
-/// One node over the store above.
+/// Tests the store, and runs one node on it.
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let store = Arc::new(CountingStore::default());
+    store_contract::check(SortedStore::default);
+
+    let store = Arc::new(SortedStore::default());
     let metadata_file = MemoryMetadata::default();
     let (metadata, last_phase) = claim_identity(&metadata_file, "example", NodeId::new(1)).await?;
     let parts = NodeParts {
@@ -104,14 +77,9 @@ pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
         tokio::task::yield_now().await;
     }
 
-    let key = Key::new("k")?;
-    client.add(key.clone(), Value::new("v"), RequestOptions::default()).await?;
-    let before = store.reads();
-    let read = client.get(key.clone(), RequestOptions::default()).await?;
-    assert_eq!(read.value, Some(Value::new("v")));
-    assert_eq!(store.reads(), before + 1);
-    client.remove(key, RequestOptions::default()).await?;
-    assert_eq!((store.stats().keys, store.stats().tombstones), (0, 1));
+    client.add(Key::new("k")?, Value::new("v"), RequestOptions::default()).await?;
+    let read = client.get(Key::new("k")?, RequestOptions::default()).await?;
+    assert_eq!((read.value, store.records().len()), (Some(Value::new("v")), 1));
 
     node.leave().await;
     node.close().await?;

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lally::adapters::clock::SystemClock;
+use lally::adapters::dash_store::DashStore;
 use lally::adapters::memory::{
-    MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, MemoryStore, TrustingDetector,
+    MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
 };
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
 use lally::domain::{Key, LocalData, NodeId, Start, Value};
@@ -29,7 +30,7 @@ async fn start_node(
     let (metadata, last_phase) = claim_identity(&metadata_file, CLUSTER, NodeId::new(id)).await?;
     let start = Start::decide(last_phase, LocalData::All, seed.is_some());
     let parts = NodeParts {
-        store: Arc::new(MemoryStore::new()),
+        store: Arc::new(DashStore::new()),
         log: Arc::new(MemoryLog::default()),
         transport: network.transport(addr, CLUSTER),
         detector: Arc::new(TrustingDetector::new()),

@@ -13,12 +13,11 @@ use axum::body::Body;
 use axum::extract::Request;
 use lally::adapters::clock::SystemClock;
 use lally::adapters::config::{ConfigInputs, Flags};
+use lally::adapters::dash_store::DashStore;
 use lally::adapters::file_aof::{check_log, dump_log};
 use lally::adapters::grpc::{ServerOptions, serve_connections};
 use lally::adapters::http::{self, ClientOptions};
-use lally::adapters::memory::{
-    MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, MemoryStore,
-};
+use lally::adapters::memory::{MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine};
 use lally::adapters::resp::{RedisPrograms, serve_stream};
 use lally::adapters::swim::{Swim, SwimOptions};
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
@@ -242,7 +241,7 @@ async fn node() -> Node {
     let me = Node::first_record(&metadata, start, &settings);
     let detector = Swim::start(&SwimOptions::new(me, "fuzz", 1), Arc::clone(&transport) as _);
     let parts = NodeParts {
-        store: Arc::new(MemoryStore::new()),
+        store: Arc::new(DashStore::new()),
         log: Arc::new(MemoryLog::default()),
         transport,
         detector,

@@ -162,7 +162,9 @@ async function errorOf(response: Response): Promise<ApiError> {
 
 /** A call that takes and returns JSON. */
 export async function call<T>(method: string, path: string, body?: unknown, signal?: AbortSignal): Promise<T> {
-  const json = body === undefined ? {} : { body: JSON.stringify(body), headers: { "content-type": "application/json" } };
+  // Redis clients may have written keys and values that the limits of HTTP do not allow.
+  const headers = { "content-type": "application/json", "lally-limits": "redis" };
+  const json = body === undefined ? {} : { body: JSON.stringify(body), headers };
   const response = await send(method, path, { ...json, signal });
   if (!response.ok) throw await errorOf(response);
   return response.json();

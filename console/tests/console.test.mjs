@@ -291,6 +291,23 @@ test("keys of other databases, binary keys, counters and empty strings are shown
   await done();
 });
 
+test("an empty key, a long key, and long values and members are shown and removed", async () => {
+  const [key, value] = ["k".repeat(60_000), "v".repeat(20 << 20)];
+  await three.nodes[0].redis(["SELECT", "13"], ["SET", "", value], ["HSET", key, "f".repeat(100_000), "short"]);
+  const { page, done } = await open(`${three.nodes[0].url}/console#/data`);
+  await page.getByLabel("Redis database").selectOption("13");
+  await page.getByRole("button", { name: "Search" }).click();
+  await page.getByText("2 keys shown").waitFor();
+  for (const [name, text] of [['""', "Only the first 256 KiB"], [`${key.slice(0, 200)}…`, "short"]]) {
+    await page.getByRole("button", { name: `${name} (database 13)`, exact: true }).click();
+    await page.getByText(text).waitFor();
+    await page.getByRole("button", { name: "Remove key" }).click();
+    await page.getByRole("dialog").getByRole("button", { name: "Remove" }).click();
+  }
+  await page.getByText("0 keys shown").waitFor();
+  await done();
+});
+
 test("changes of lists, sorted sets and other databases are shown as they happen", async () => {
   const { page, done } = await open(`${three.nodes[0].url}/console#/live`);
   await page.getByText("Watching.").waitFor();

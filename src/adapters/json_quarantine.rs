@@ -56,7 +56,7 @@ impl JsonQuarantine {
             let value = entry.value();
             let line = Line {
                 key: JsonBytes::of_key(key),
-                member: member.as_deref().map(JsonBytes::of_bytes),
+                member: member.map(JsonBytes::of_bytes),
                 value: value.filter(|value| value.is_written()).map(JsonValue::of),
                 sum: value.and_then(Value::as_sum),
                 timestamp: time_text(entry.version.timestamp),

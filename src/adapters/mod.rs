@@ -6,6 +6,7 @@
 pub(crate) mod clients;
 pub mod clock;
 pub mod config;
+pub mod dash_store;
 pub mod data_dir;
 pub(crate) mod entry_json;
 pub mod file_aof;
@@ -21,6 +22,5 @@ pub mod record_lines;
 pub mod resp;
 pub mod swim;
 pub mod systemd;
-pub mod table_store;
 pub mod tls;
 pub mod tokens;

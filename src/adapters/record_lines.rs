@@ -20,7 +20,7 @@ use crate::ports::LogRecord;
 use super::entry_json::{JsonBytes, JsonValue, time_text};
 
 /// The maximum length of a line. JSON may take six bytes for one byte of a value, a member or a key.
-pub const MAX_LINE_BYTES: u64 = 6 * (MAX_VALUE_BYTES as u64 + 72 * 1_024);
+pub const MAX_LINE_BYTES: u64 = 6 * (2 * MAX_VALUE_BYTES as u64 + 72 * 1_024);
 
 const KINDS: &str =
     "write, freed, lifetime, tombstone, clock_bound, horizon, expunged or restamped";
@@ -105,7 +105,7 @@ pub fn encode(record: &LogRecord, out: &mut Vec<u8>) {
     let line = Line {
         kind: kind.into(),
         key: key.map(JsonBytes::of_key),
-        member: member.as_deref().map(JsonBytes::of_bytes),
+        member: member.map(JsonBytes::of_bytes),
         share: key.and_then(Key::share).map(|share| Share {
             node: share.node.to_string().into(),
             begun: time_text(share.begun).into(),
@@ -342,7 +342,13 @@ mod tests {
             (format!(r#"{{"kind":"write","key":"k",{AT},{NODE}}}"#), &["key, value, timestamp"]),
             (format!(r#"{{"kind":"write","key":"k","value":null,{AT},{NODE}}}"#), &["key, value"]),
             (format!(r#"{{"kind":"write","key":"k","value":5,{AT},{NODE}}}"#), &["integer"]),
-            (format!(r#"{{"kind":"write","key":"","value":"v",{AT},{NODE}}}"#), &["1 to 1024"]),
+            (
+                format!(
+                    r#"{{"kind":"write","key":"{}","value":"v",{AT},{NODE}}}"#,
+                    "k".repeat(70_000)
+                ),
+                &["70000 bytes"],
+            ),
             (format!(r#"{{"kind":"write","key":"k","value":"v",{AT}}}"#), &["and node"]),
             (format!(r#"{{"kind":"write","key":"k","value":"v",{NODE}}}"#), &["timestamp"]),
             (

@@ -48,6 +48,12 @@ const DISK_FULL: &str = "the disk is full; only reads and removals work until th
 /// The longest timeout that a request may ask for.
 const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A long request of a Redis client gets another second for each 2 MiB. It may cross the network twice, and is written to several
+/// logs.
+const fn extra_time(bytes: usize) -> Duration {
+    Duration::from_secs(bytes as u64 >> 21)
+}
+
 /// Answers the clients of this node.
 pub struct Coordinator {
     pub(crate) live: Arc<LiveSettings>,
@@ -96,8 +102,13 @@ impl ClientApi for Coordinator {
         options: RequestOptions,
     ) -> Result<Answer, ClientError> {
         let limits = self.live.limits();
-        let deadline = self.check_write_request(&options, &limits)?;
-        let (bytes, max_bytes) = (value.as_bytes().len(), limits.max_value_bytes);
+        let mut deadline = self.check_write_request(&options, &limits)?;
+        let (mut bytes, mut max_bytes) = (value.as_bytes().len(), limits.max_value_bytes);
+        if options.has_redis_limits {
+            bytes = bytes.max(key.member().map_or(0, <[u8]>::len));
+            max_bytes = max_bytes.max(limits.redis_max_value_bytes);
+            deadline += extra_time(bytes);
+        }
         if bytes > max_bytes {
             return Err(ClientError::TooLarge { bytes, max_bytes });
         }
@@ -211,6 +222,7 @@ impl ClientApi for Coordinator {
         options: RequestOptions,
     ) -> Result<ProgramAnswer, ClientError> {
         let deadline = self.check_request(&options, &self.live.limits())?;
+        let deadline = deadline + extra_time(program.bytes());
         self.home.run(program, options.quorum, deadline, options.trace).await
     }
 

@@ -1,23 +1,22 @@
 //! A node with mocks, for the unit tests of the use cases.
 //!
 //! A [`MockPeerTransport`] answers for the peers. It is wrapped in a decorator that can delay the calls to a
-//! peer. The store is a map that the test can look into.
+//! peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
+use crate::adapters::dash_store::DashStore;
 use crate::app::membership::members::Members;
 use crate::app::runtime::settings::NodeSettings;
 use crate::domain::{
-    Digest, Entry, Key, KeyState, Liveness, Member, NodeId, Phase, Start, Timestamp, Value, Version,
+    Entry, Key, KeyedEntry, Liveness, Member, NodeId, Phase, Start, Timestamp, Value, Version,
 };
 use crate::ports::{
-    Announcement, Answer, ClientApi, Hook, LogStats, Merged, MockClock, MockFailureDetector,
-    MockMetadataStore, MockOpLog, MockPeerTransport, MockQuarantine, MockStore, NodeMetadata,
-    PeerStats, ProtocolRange, Replayed, StoreStats, WriteReply,
+    Announcement, Answer, ClientApi, Hook, LogStats, MockClock, MockFailureDetector,
+    MockMetadataStore, MockOpLog, MockPeerTransport, MockQuarantine, NodeMetadata, PeerStats,
+    ProtocolRange, Replayed, WriteReply,
 };
 
 use super::delayed::{Delayed, DelayedLog};
@@ -33,12 +32,9 @@ pub(crate) const NOW: u64 = 1_000_000_000_000;
 /// The id of the node under test.
 pub(crate) const ME: u64 = 1;
 
-pub(crate) type Map = Arc<Mutex<BTreeMap<Key, Entry>>>;
-
 /// A node under test.
 pub(crate) struct TestNode {
     pub(crate) node: Node,
-    pub(crate) map: Map,
 }
 
 /// The parts of a node under test.
@@ -90,14 +86,13 @@ impl Fixture {
 
     /// Builds the node, which serves at once.
     pub(crate) fn build(mut self) -> TestNode {
-        let map = Map::default();
         self.transport.expect_round_trip().return_const(None);
         self.transport.expect_stats().return_const(PeerStats::default());
         let mut clock = MockClock::new();
         clock.expect_now().returning(|| Timestamp::from_nanos(NOW));
         clock.expect_uptime().return_const(UPTIME);
         let parts = NodeParts {
-            store: Arc::new(mock_store(&map)),
+            store: Arc::new(DashStore::new()),
             log: Arc::new(DelayedLog { inner: self.log, delays: self.log_delays }),
             transport: Arc::new(Delayed {
                 inner: self.transport,
@@ -126,7 +121,7 @@ impl Fixture {
             node.members().set_liveness(NodeId::new(id), 1, Liveness::Down);
         }
         node.serve_at_once();
-        TestNode { node, map }
+        TestNode { node }
     }
 }
 
@@ -137,11 +132,11 @@ impl TestNode {
 
     /// The entry that the node holds.
     pub(crate) fn held(&self, name: &str) -> Option<Entry> {
-        self.map.lock().get(&key(name)).cloned()
+        self.node.keyspace().get(&key(name))
     }
 
     pub(crate) fn hold(&self, name: &str, entry: Entry) {
-        self.map.lock().insert(key(name), entry);
+        self.node.keyspace().merge(&KeyedEntry::new(key(name), entry));
     }
 
     /// The number of hints kept for a peer.
@@ -193,48 +188,4 @@ pub(crate) fn announced(sender: Member, members: Vec<Member>) -> Announcement {
         called: String::new(),
         is_complete: false,
     }
-}
-
-fn mock_store(map: &Map) -> MockStore {
-    let mut store = MockStore::new();
-    let held = Arc::clone(map);
-    store.expect_read().returning(move |key| held.lock().get(key).cloned().into());
-    let held = Arc::clone(map);
-    store.expect_view().returning(move |target| held.lock().get(target.key()).cloned().into());
-    let held = Arc::clone(map);
-    store.expect_merge().returning(move |write| {
-        let mut held = held.lock();
-        match held.get(&write.key).cloned() {
-            Some(ours) if ours.supersedes(&write.entry) => Merged::Superseded { by: ours.version },
-            Some(ours) if ours == write.entry => Merged::Unchanged,
-            previous => {
-                held.insert(write.key, write.entry);
-                Merged::Applied { previous: previous.into() }
-            }
-        }
-    });
-    let held = Arc::clone(map);
-    store.expect_change().returning(move |key, change| {
-        let mut held = held.lock();
-        let state = KeyState::from(held.get(key).cloned());
-        let Some(after) = state.changed(change) else { return false };
-        held.remove(key);
-        held.extend(after.own.map(|own| (key.clone(), own)));
-        true
-    });
-    let held = Arc::clone(map);
-    store.expect_stats().returning(move || {
-        let held = held.lock();
-        let memory = held.iter().map(|(key, entry)| entry.content.memory_bytes(key) as u64);
-        StoreStats { memory_bytes: memory.sum(), ..StoreStats::default() }
-    });
-    store.expect_live_member().return_const(None);
-    let held = Arc::clone(map);
-    store.expect_live_parts().returning(move |key| {
-        let held = held.lock();
-        let parts = held.iter().filter(|(part, _)| part.is_part() && part.whole() == *key);
-        parts.filter(|(_, entry)| entry.value().is_some()).count()
-    });
-    store.expect_digest().return_const(Digest::default());
-    store
 }

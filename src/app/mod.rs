@@ -22,7 +22,7 @@ mod coordinator;
 #[cfg(test)]
 mod delayed;
 #[cfg(test)]
-mod fixture;
+pub(crate) mod fixture;
 mod node;
 mod parts;
 mod peer_service;
@@ -32,6 +32,7 @@ pub use coordinator::Coordinator;
 pub use membership::identity::{Identity, IdentityError, claim_identity};
 pub use node::Node;
 pub use parts::NodeParts;
+pub use replica::keyspace::Keyspace;
 pub use replica::replica::Replica;
 pub use runtime::live_settings::LiveSettings;
 pub use runtime::settings::{NodeSettings, RequestLimits};

@@ -29,6 +29,7 @@ use crate::app::repair::read_repair::ReadRepair;
 use crate::app::repair::replication_lag::ReplicationLags;
 use crate::app::repair::resurrected::ResurrectedEntries;
 use crate::app::repair::tombstone_gc::TombstoneGc;
+use crate::app::replica::keyspace::Keyspace;
 use crate::app::replica::replica::Replica;
 use crate::app::replica::slow_calls::SlowCalls;
 use crate::app::requests::abandoned_writes::AbandonedWrites;
@@ -119,8 +120,9 @@ impl Node {
             Arc::clone(&clock),
             Arc::clone(&parts.log),
         ));
+        let keyspace = Arc::new(Keyspace::new(Arc::clone(&parts.store)));
         let replica = Replica::new(
-            Arc::clone(&parts.store),
+            Arc::clone(&keyspace),
             Arc::clone(&parts.log),
             Arc::clone(&hlc),
             Arc::clone(&hooks),
@@ -154,7 +156,7 @@ impl Node {
         let handoff = Arc::new(HintedHandoff::new(
             Arc::clone(&members),
             Arc::clone(&parts.transport),
-            Arc::clone(&parts.store),
+            Arc::clone(&keyspace),
             Arc::clone(&anti_entropy),
             HandoffLimits {
                 peer_timeout: settings.peer_timeout,
@@ -260,7 +262,7 @@ impl Node {
                 &parts.transport,
             )),
             transport: Arc::clone(&parts.transport),
-            digest_checker: Arc::new(DigestChecker::new(Arc::clone(&parts.store), settings.scans)),
+            digest_checker: Arc::new(DigestChecker::new(keyspace, settings.scans)),
             compactor: Arc::clone(&compactor),
             backups: crate::app::log::backups::Backups::new(Arc::clone(&parts.log), tasks.clone()),
             tasks: tasks.clone(),
@@ -297,6 +299,11 @@ impl Node {
     /// The API for clients. Before the node serves, every call returns that it is not ready.
     pub fn client_api(&self) -> Arc<dyn ClientApi> {
         Arc::clone(&self.coordinator) as Arc<dyn ClientApi>
+    }
+
+    /// What this node holds, for a look at it. Changes that do not go through the node are neither logged nor replicated.
+    pub fn keyspace(&self) -> &Arc<Keyspace> {
+        self.replica.store()
     }
 
     /// The settings that can be changed while the node runs.

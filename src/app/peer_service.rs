@@ -7,18 +7,19 @@ use async_trait::async_trait;
 
 use crate::app::clock::node_clock::NodeClock;
 use crate::app::joining::announcer::Announcer;
+use crate::app::replica::keyspace::Keyspace;
 use crate::app::replica::replica::Replica;
 use crate::app::replica::slow_calls::SlowCalls;
 use crate::app::requests::home_calls::HomeCalls;
 use crate::app::runtime::store_scans::StoreScans;
 use crate::domain::{
-    Bucket, BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, LATE_NS,
-    Phase, ReadTarget, Summary, TraceContext,
+    Bucket, BucketSet, ClockReading, Digest, DigestLevel, Key, KeyList, KeyState, KeyedEntry,
+    LATE_NS, Phase, ReadTarget, Summary, TraceContext,
 };
 use crate::ports::{
     Announcement, ApplyContext, ApplyError, Caller, Certification, ClientError, Clock, EntryChunk,
     EntryStream, FailureDetector, HandshakeError, Holdings, HomeAnswer, HomeCall, NotCertified,
-    NotJoined, PeerError, ReplicaApi, Store, WriteReply,
+    NotJoined, PeerError, ReplicaApi, WriteReply,
 };
 
 /// The maximum size of the keys and values in a chunk, unless a single entry is larger.
@@ -94,24 +95,24 @@ impl ReplicaApi for PeerService {
     }
 
     fn level_digests(&self, level: &DigestLevel) -> Vec<u64> {
-        level.of(&self.replica.store().bucket_digests())
+        self.replica.store().level_digests(level)
     }
 
     async fn pull(&self, buckets: BucketSet) -> Box<dyn EntryStream> {
         let store = Arc::clone(self.replica.store());
-        let keys = self.scans.keys_in(&store, buckets).await.into_iter().peekable();
+        let keys = self.scans.keys_in(&store, buckets).await.peekable();
         Box::new(StoreStream { store, keys, ended: false, weighed: whole })
     }
 
     async fn summaries(&self, buckets: BucketSet) -> Box<dyn EntryStream<Summary>> {
         let store = Arc::clone(self.replica.store());
-        let keys = self.scans.keys_in(&store, buckets).await.into_iter().peekable();
+        let keys = self.scans.keys_in(&store, buckets).await.peekable();
         Box::new(StoreStream { store, keys, ended: false, weighed: summary })
     }
 
     fn fetch(&self, mut keys: Vec<Key>) -> Box<dyn EntryStream> {
         keys.sort_by_cached_key(Bucket::of);
-        let (store, keys) = (Arc::clone(self.replica.store()), keys.into_iter().peekable());
+        let (store, keys) = (Arc::clone(self.replica.store()), KeyList::from_iter(keys).peekable());
         Box::new(StoreStream { store, keys, ended: false, weighed: whole })
     }
 
@@ -150,9 +151,9 @@ impl ReplicaApi for PeerService {
 
 /// Streams the entries of some keys, or summaries of them. Each entry is read when its turn comes.
 struct StoreStream<T> {
-    store: Arc<dyn Store>,
+    store: Arc<Keyspace>,
     /// Ordered by bucket.
-    keys: std::iter::Peekable<std::vec::IntoIter<Key>>,
+    keys: std::iter::Peekable<KeyList>,
     /// Whether the last chunk was sent. There is one even if there are no keys.
     ended: bool,
     /// What is sent for an entry, and how many bytes of a chunk that takes.

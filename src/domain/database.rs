@@ -6,18 +6,28 @@
 /// How many there are.
 pub const DATABASES: u32 = 16;
 
+/// The length of the longest prefix.
+pub(super) const MAX_PREFIX_BYTES: usize = 6;
+
 /// What the keys of a database begin with.
 pub fn database_prefix(db: u32) -> Vec<u8> {
     if db == 0 { Vec::new() } else { format!("\0db{db}\0").into_bytes() }
 }
 
+/// The database of a key, and its name there.
+pub fn split_database(key: &[u8]) -> (u32, &[u8]) {
+    match key {
+        [0, b'd', b'b', digit @ b'1'..=b'9', 0, name @ ..] => (u32::from(digit - b'0'), name),
+        [0, b'd', b'b', b'1', digit @ b'0'..=b'5', 0, name @ ..] => {
+            (10 + u32::from(digit - b'0'), name)
+        }
+        _ => (0, key),
+    }
+}
+
 /// The name of a key in its database.
 pub fn without_database(key: &[u8]) -> &[u8] {
-    match key {
-        [0, b'd', b'b', b'1'..=b'9', 0, name @ ..]
-        | [0, b'd', b'b', b'1', b'0'..=b'5', 0, name @ ..] => name,
-        _ => key,
-    }
+    split_database(key).1
 }
 
 #[cfg(test)]
@@ -28,7 +38,7 @@ mod tests {
     fn exactly_the_prefixes_of_the_databases_are_left_out() {
         for db in 0..200 {
             let key = [database_prefix(db), b"name".to_vec()].concat();
-            assert_eq!(without_database(&key) == b"name", db < DATABASES, "{db}");
+            assert_eq!(split_database(&key) == (db, b"name"), db < DATABASES, "{db}");
         }
         assert_eq!(without_database(b"\0db1\0\0db2\0a"), b"\0db2\0a");
         assert_eq!(without_database(b"\0db0\0a"), b"\0db0\0a");

@@ -10,18 +10,29 @@
 //! data they exchange depends on the difference, not on the size of the data. These are the Merkle trees of
 //! Dynamo (2007), except that the inner levels are computed from the buckets on request.
 //!
+//! A partition with very many entries, such as all keys under one tag or the members of a large collection, is compared in
+//! [`SLICES`] slices. Their digests are not kept, but computed when its buckets differ.
+//!
 //! The hash is XXH3, which is stable across nodes and versions of Lally. It protects against accidents, not
 //! against somebody who chooses colliding keys.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{Entry, Key, Timestamp, Value};
+use super::data::Cell;
+use super::{Entry, Key, PARTITIONS, Partition, ShareId};
 
 /// The number of buckets: 2^16, by the top bits of the key's hash.
 pub const BUCKETS: usize = 1 << 16;
+
+/// The number of buckets in a partition.
+pub const PARTITION_BUCKETS: usize = BUCKETS / PARTITIONS;
+
+/// The number of slices of a partition.
+pub const SLICES: usize = 1 << 12;
 
 /// The number of groups of buckets.
 pub const GROUPS: usize = 256;
@@ -31,28 +42,54 @@ pub const GROUP_BUCKETS: usize = BUCKETS / GROUPS;
 
 const WORDS: usize = BUCKETS / 64;
 
-/// The number of bits of a hash that the parts of a key have in common with the key. So they are in buckets near it, and
-/// a large collection is compared in 16 parts.
-const COMMON_BITS: u32 = 12;
-
-/// The hash of a key, the same on every node. It is the order of buckets, and of listings.
+/// The hash of a key, the same on every node: its [partition](Partition), and then 52 bits of XXH3. It is the order of buckets,
+/// of listings and of stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(u64);
 
 impl KeyHash {
-    /// The hash of this key. That of a part begins like that of its key.
+    /// The range of all hashes.
+    pub const ALL: RangeInclusive<Self> = Self(0)..=Self(u64::MAX);
+
+    /// The hash of this key or part. A part is in the partition of its key. So a large collection is spread over
+    /// [`PARTITION_BUCKETS`] buckets.
     pub fn of(key: &Key) -> Self {
-        let whole = Self::of_whole(key);
-        if !key.is_part() {
-            return whole;
-        }
-        let common = u64::MAX << (u64::BITS - COMMON_BITS);
-        Self(whole.0 & common | xxh3_64(key.stored()) >> COMMON_BITS)
+        Self::of_bytes(key.as_bytes()).of_part(key.member(), key.share())
     }
 
-    /// The hash of the key that this part belongs to, or of the key itself.
-    pub fn of_whole(key: &Key) -> Self {
-        Self(xxh3_64(key.as_bytes()))
+    /// The hash of the key with these bytes.
+    pub fn of_bytes(key: &[u8]) -> Self {
+        Self::within(Partition::of(key), xxh3_64(key))
+    }
+
+    /// The hash of a part of the key with this hash.
+    pub(super) fn of_part(self, member: Option<&[u8]>, share: Option<ShareId>) -> Self {
+        let mut hash = member.map(|member| xxh3_64_with_seed(member, self.0));
+        if let Some(ShareId { node, begun }) = share {
+            let id = u128::from(node.as_u64()) << 64 | u128::from(begun.as_nanos());
+            hash = Some(xxh3_64_with_seed(&id.to_le_bytes(), hash.unwrap_or(!self.0)));
+        }
+        hash.map_or(self, |hash| Self::within(self.partition(), hash))
+    }
+
+    /// The hash in this partition that goes on with the highest bits of `rest`.
+    pub const fn within(partition: Partition, rest: u64) -> Self {
+        Self((partition.0 as u64) << (u64::BITS - Partition::BITS) | rest >> Partition::BITS)
+    }
+
+    /// The range of the hashes in a partition.
+    pub const fn all_of(partition: Partition) -> RangeInclusive<Self> {
+        Self::within(partition, 0)..=Self::within(partition, u64::MAX)
+    }
+
+    /// The number of its slice within its partition.
+    pub const fn slice(self) -> usize {
+        (self.0 << Partition::BITS >> 48) as usize >> (16 - SLICES.ilog2())
+    }
+
+    /// The partition of the key.
+    pub const fn partition(self) -> Partition {
+        Partition((self.0 >> (u64::BITS - Partition::BITS)) as u16)
     }
 
     /// The hash with this number.
@@ -76,10 +113,15 @@ impl KeyHash {
 pub struct Bucket(u16);
 
 impl Bucket {
-    /// The first and the last bucket in which parts of keys in this bucket may be.
-    pub const fn common(self) -> (Self, Self) {
-        let others = (1 << (16 - COMMON_BITS)) - 1;
-        (Self(self.0 & !others), Self(self.0 | others))
+    /// The buckets of a partition.
+    pub const fn all_of(partition: Partition) -> RangeInclusive<Self> {
+        KeyHash::within(partition, 0).bucket()..=KeyHash::within(partition, u64::MAX).bucket()
+    }
+
+    /// The range of the hashes in it.
+    pub const fn hashes(self) -> RangeInclusive<KeyHash> {
+        let first = (self.0 as u64) << 48;
+        KeyHash(first)..=KeyHash(first | u64::MAX >> 16)
     }
 
     /// The last bucket.
@@ -129,6 +171,8 @@ pub enum DigestLevel {
     Groups,
     /// The bucket digests of these groups, one group after the other.
     BucketsOf(Vec<Group>),
+    /// The digests of the slices of a partition. This costs a hash of each entry in it.
+    SlicesOf(Partition),
 }
 
 /// The digest of all these buckets together. It takes eight at a time, because unoptimized builds, such as
@@ -146,6 +190,7 @@ impl DigestLevel {
         match self {
             Self::Groups => GROUPS,
             Self::BucketsOf(groups) => groups.len() * GROUP_BUCKETS,
+            Self::SlicesOf(_) => SLICES,
         }
     }
 
@@ -154,12 +199,13 @@ impl DigestLevel {
         self.len() == 0
     }
 
-    /// The digests of this level, computed from those of all buckets.
+    /// The digests of this level, computed from those of all buckets. None for slices, which only the entries tell.
     pub fn of(&self, buckets: &[u64]) -> Vec<u64> {
         let below = |group: Group| buckets.get(group.buckets()).unwrap_or_default();
         match self {
             Self::Groups => (0..=u8::MAX).map(|number| combined(below(Group(number)))).collect(),
             Self::BucketsOf(groups) => groups.iter().flat_map(|g| below(*g)).copied().collect(),
+            Self::SlicesOf(_) => Vec::new(),
         }
     }
 
@@ -189,25 +235,7 @@ impl Fingerprint {
 
     /// The same for a key with this hash. It does not change when the value is freed.
     pub fn of_hashed(key: KeyHash, entry: &Entry) -> Self {
-        let value_hash = entry.value().map_or(0, Value::hash);
-        let version = entry.version;
-        let mut input = [0u8; 41];
-        let fields = [key.0, version.timestamp.as_nanos(), version.node.as_u64(), value_hash];
-        for (slot, field) in input.chunks_exact_mut(8).zip(fields) {
-            slot.copy_from_slice(&field.to_le_bytes());
-        }
-        let kind = match entry.value() {
-            None => 1,
-            Some(value) if value.is_lost() => 3,
-            Some(value) => value.kind() as u8,
-        };
-        let until = entry.until().map(Timestamp::as_nanos);
-        if let Some([place, expiry @ ..]) = input.last_chunk_mut::<9>() {
-            (*place, *expiry) = (kind, until.unwrap_or_default().to_le_bytes());
-        }
-        let used = if until.is_some() { 41 } else { 33 };
-        let hash = xxh3_64(input.get(..used).unwrap_or_default());
-        Self { bucket: key.bucket(), hash }
+        Self { bucket: key.bucket(), hash: Cell::of(entry, None).fingerprint(key) }
     }
 }
 
@@ -233,9 +261,12 @@ impl fmt::Display for Digest {
     }
 }
 
-/// A set of buckets, as a bitmap of 8 KiB.
+/// A set of buckets, as a bitmap of 8 KiB. Of some partitions, it may have only some slices.
 #[derive(Clone, PartialEq, Eq)]
-pub struct BucketSet(Box<[u64]>);
+pub struct BucketSet(Box<[u64]>, BTreeMap<Partition, SliceSet>);
+
+/// Bit `i % 8` of byte `i / 8` is slice `i`.
+type SliceSet = [u8; SLICES / 8];
 
 impl BucketSet {
     /// The length of the bitmap in bytes.
@@ -243,12 +274,12 @@ impl BucketSet {
 
     /// No bucket.
     pub fn none() -> Self {
-        Self(vec![0; WORDS].into())
+        Self(vec![0; WORDS].into(), BTreeMap::new())
     }
 
     /// Every bucket.
     pub fn all() -> Self {
-        Self(vec![u64::MAX; WORDS].into())
+        Self(vec![u64::MAX; WORDS].into(), BTreeMap::new())
     }
 
     /// The buckets of these groups whose digests differ. `ours` contains the digests of all buckets, `theirs`
@@ -275,21 +306,48 @@ impl BucketSet {
         }
     }
 
-    /// The buckets in both sets.
+    /// Keeps only the slices of a partition whose digests differ between two nodes.
+    pub fn keep_differing_slices(&mut self, partition: Partition, ours: &[u64], theirs: &[u64]) {
+        let differs = |slice: usize| u8::from(ours.get(slice) != theirs.get(slice));
+        let slices =
+            std::array::from_fn(|byte| (0..8).map(|bit| differs(8 * byte + bit) << bit).sum());
+        self.1.insert(partition, slices);
+    }
+
+    /// The buckets in both sets, with the slices of this one.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
-        Self(self.0.iter().zip(other.0.iter()).map(|(a, b)| a & b).collect())
+        Self(self.0.iter().zip(other.0.iter()).map(|(a, b)| a & b).collect(), self.1.clone())
     }
 
     /// The buckets that are in this set and not in the other.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
-        Self(self.0.iter().zip(other.0.iter()).map(|(a, b)| a & !b).collect())
+        Self(self.0.iter().zip(other.0.iter()).map(|(a, b)| a & !b).collect(), self.1.clone())
     }
 
     /// Whether the bucket is in the set.
     pub fn contains(&self, bucket: Bucket) -> bool {
         self.0.get(bucket.index() / 64).is_some_and(|w| w & (1 << (bucket.index() % 64)) != 0)
+    }
+
+    /// Whether the key or part with this hash is in the set.
+    pub fn includes(&self, hash: KeyHash) -> bool {
+        let has_slice = |slices: &SliceSet| {
+            slices.get(hash.slice() / 8).is_some_and(|byte| byte & 1 << (hash.slice() % 8) != 0)
+        };
+        self.contains(hash.bucket()) && self.1.get(&hash.partition()).is_none_or(has_slice)
+    }
+
+    /// The partitions with buckets in the set, as few ranges of hashes, in order.
+    pub fn partitions(&self) -> Vec<RangeInclusive<KeyHash>> {
+        let mut ranges: Vec<RangeInclusive<KeyHash>> = Vec::new();
+        for partition in Partition::all().filter(|it| self.has_any(&Bucket::all_of(*it))) {
+            let (first, last) = KeyHash::all_of(partition).into_inner();
+            let before = ranges.pop_if(|before| before.end().0 + 1 == first.0);
+            ranges.push(before.map_or(first, |before| *before.start())..=last);
+        }
+        ranges
     }
 
     /// The buckets in the set, in order.
@@ -318,18 +376,31 @@ impl BucketSet {
         self.0.iter().all(|word| *word == 0)
     }
 
-    /// The bitmap, [`BYTES`](Self::BYTES) long: bit `i % 8` of byte `i / 8` is bucket `i`.
+    /// The bitmap, [`BYTES`](Self::BYTES) long: bit `i % 8` of byte `i / 8` is bucket `i`. For each partition of which it has
+    /// only some slices, the number follows in 2 bytes, big-endian, and a bitmap of the slices.
     pub fn to_bytes(&self) -> Vec<u8> {
-        self.0.iter().flat_map(|word| word.to_le_bytes()).collect()
+        let slices = self
+            .1
+            .iter()
+            .flat_map(|(partition, slices)| partition.0.to_be_bytes().into_iter().chain(*slices));
+        self.0.iter().flat_map(|word| word.to_le_bytes()).chain(slices).collect()
     }
 
-    /// The set with this bitmap; `None` if its length is not [`BYTES`](Self::BYTES).
+    /// The set with these bytes; `None` if no set has them.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        if bytes.len() != Self::BYTES {
-            return None;
-        }
-        let (words, _) = bytes.as_chunks::<8>();
-        Some(Self(words.iter().map(|w| u64::from_le_bytes(*w)).collect()))
+        let (buckets, slices) = bytes.split_at_checked(Self::BYTES)?;
+        let (slices, []) = slices.as_chunks::<{ 2 + SLICES / 8 }>() else { return None };
+        let slices = slices.iter().map(|[high, low, slices @ ..]| {
+            Some((Partition::new(u16::from_be_bytes([*high, *low]).into())?, *slices))
+        });
+        let words = buckets.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
+        Some(Self(words.collect(), slices.collect::<Option<_>>()?))
+    }
+}
+
+impl Default for BucketSet {
+    fn default() -> Self {
+        Self::none()
     }
 }
 
@@ -405,7 +476,7 @@ mod tests {
     }
 
     /// If this changes, clusters with mixed versions break: their nodes would exchange entries for ever.
-    const GOLDEN: (usize, u64) = (11_561, 7_268_906_332_609_421_653);
+    const GOLDEN: (usize, u64) = (914, 13_513_164_719_876_429_005);
 
     #[test]
     fn keys_spread_evenly_over_the_buckets() {

@@ -1,4 +1,4 @@
-//! Entries and how they merge. All data enters a node by this one rule.
+//! Entries and their order.
 //!
 //! An entry is a version of a last-writer-wins register (Shapiro et al., "A comprehensive study of convergent and commutative
 //! replicated data types", 2011, LWW-Register): the entry with the larger [`Version`] stays. A removal is an
@@ -9,7 +9,7 @@
 
 use super::{Key, Timestamp, Value, ValueKind, Version};
 
-/// The register of a key that an entry belongs to. [`KeyState`](super::KeyState) explains how they work together.
+/// The register of a key that an entry belongs to. `data/merge.rs` explains how they work together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Part {
     /// The value, or its removal.

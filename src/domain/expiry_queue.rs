@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use super::{Key, Timestamp};
+use super::{Key, KeyList, Timestamp};
 
 /// Keys that expire within the same quarter of a second are in one list.
 const SLOT_NS: u64 = 250_000_000;
@@ -13,7 +13,7 @@ const SLOT_NS: u64 = 250_000_000;
 /// The keys that wait for their expiry.
 #[derive(Debug, Default)]
 pub struct ExpiryQueue {
-    slots: BTreeMap<u64, Vec<Key>>,
+    slots: BTreeMap<u64, KeyList>,
     len: usize,
 }
 
@@ -43,9 +43,9 @@ impl ExpiryQueue {
                 break;
             }
             let at = Timestamp::from_nanos(first.key() * SLOT_NS);
-            let rest = first.get().len().saturating_sub(limit - taken.len());
-            taken.extend(first.get_mut().drain(rest..).map(|key| (key, at)));
-            if rest == 0 {
+            let count = limit - taken.len();
+            taken.extend(first.get_mut().take(count).map(|key| (key, at)));
+            if first.get().len() == 0 {
                 first.remove();
             }
         }
@@ -57,9 +57,9 @@ impl ExpiryQueue {
     pub fn retain_once(&mut self, mut keeps: impl FnMut(&Key) -> bool) {
         let mut seen = HashSet::new();
         for keys in self.slots.values_mut() {
-            keys.retain(|key| keeps(key) && seen.insert(key.clone()));
+            *keys = keys.filter(|key| keeps(key) && seen.insert(key.clone())).collect();
         }
-        self.slots.retain(|_, keys| !keys.is_empty());
+        self.slots.retain(|_, keys| keys.len() > 0);
         self.len = seen.len();
     }
 

@@ -1,35 +1,38 @@
-//! Keys: 1 to [`MAX_KEY_BYTES`] bytes, cheap to clone. Most are text, but any bytes will do.
+//! Keys: up to [`MAX_KEY_BYTES`] bytes, cheap to clone. Most are text, but any bytes will do.
 //!
-//! A key can have *parts*: the members of a map or set, and the shares of a counter. Each part is a register like the
-//! value of the key. It is stored, sent and compared under a key of its own, which names the key that it belongs to. So
-//! the log, hints, comparisons and tombstones need to know nothing of parts. Clients cannot create such keys.
+//! A key can have *parts*: the members of a collection, and the shares of a counter. Each part is a register like the
+//! value of the key. It is logged, sent and compared under a key of its own, which names the key that it belongs to. So
+//! the log, hints and comparisons need to know nothing of parts. Clients cannot create such keys.
 //!
 //! The [stored form](Key::stored) of a client's key is its bytes. But if it begins with byte 1 or 2, a byte 2 comes first.
 //! That of a part has, one after the other:
 //!
-//! 1. byte 1, and the length of the key, 2 bytes, big-endian
+//! 1. byte 1, and the length of the key, 3 bytes, big-endian
 //! 2. the key
-//! 3. byte 1, if it is a share of the key's value. Or byte 2 and the member, with each byte 0 as 0 255, and then 0 1
+//! 3. byte 1 for a share of the key's value, 2 for a member, or 3 for a share of a member
 //! 4. in a share, its [id](ShareId): node and time, 8 bytes each, big-endian
-//!
-//! So the shares of a member directly follow the member, and the members of a key are in the order of their bytes.
+//! 5. the member
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
 use triomphe::ThinArc;
 
-use super::{NodeId, Timestamp};
+use super::database::MAX_PREFIX_BYTES;
+use super::shared_bytes::joined;
+use super::{MAX_VALUE_BYTES, NodeId, Record, Timestamp, without_database};
 
-/// Longest key, in bytes.
-pub const MAX_KEY_BYTES: usize = 1_024;
+/// Longest key, in bytes. The prefix of a [database](super::database_prefix) does not count.
+pub const MAX_KEY_BYTES: usize = 64 * 1_024;
 
 /// Longest member, in bytes.
-pub const MAX_MEMBER_BYTES: usize = 65_536;
+pub const MAX_MEMBER_BYTES: usize = MAX_VALUE_BYTES;
 
 /// The longest stored form, in bytes.
-pub const MAX_STORED_KEY_BYTES: usize = 3 + MAX_KEY_BYTES + 3 + 2 * MAX_MEMBER_BYTES + SHARE_BYTES;
+pub const MAX_STORED_KEY_BYTES: usize =
+    Key::part_bytes(MAX_PREFIX_BYTES + MAX_KEY_BYTES) + SHARE_BYTES + MAX_MEMBER_BYTES;
 
 /// First bytes of the stored form.
 const PART: u8 = 1;
@@ -38,14 +41,14 @@ const ESCAPED: u8 = 2;
 /// What follows the key in the stored form of a part.
 const VALUE_SHARE: u8 = 1;
 const MEMBER: u8 = 2;
-
-/// The end of a member.
-const END: [u8; 2] = [0, 1];
+const MEMBER_SHARE: u8 = 3;
 
 const SHARE_BYTES: usize = 16;
 
 /// A key, or a part of one. Clones share the bytes.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+///
+/// The parts of a key follow it: first the shares of its value, then the members by name, each followed by its shares.
+#[derive(Clone, PartialEq, Eq)]
 pub struct Key(ThinArc<(), u8>);
 
 /// Which share of a counter it is. Only the process that began a share counts on in it.
@@ -61,15 +64,21 @@ impl Key {
     /// A key with a copy of these bytes.
     ///
     /// # Errors
-    /// [`InvalidKey`] when there are none, or more than [`MAX_KEY_BYTES`].
+    /// [`InvalidKey`] when there are more than [`MAX_KEY_BYTES`].
     pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, InvalidKey> {
-        let bytes = bytes.as_ref();
+        check_key(bytes.as_ref()).map(Self::escaped)
+    }
+
+    fn escaped(bytes: &[u8]) -> Self {
         match bytes {
-            [] => Err(InvalidKey::Empty),
-            _ if bytes.len() > MAX_KEY_BYTES => Err(InvalidKey::TooLong { bytes: bytes.len() }),
-            [PART | ESCAPED, ..] => Ok(Self::build(&[&[ESCAPED], bytes])),
-            _ => Ok(Self(ThinArc::from_header_and_slice((), bytes))),
+            [PART | ESCAPED, ..] => Self(joined((), &[&[ESCAPED], bytes])),
+            _ => Self::from_valid(bytes),
         }
+    }
+
+    /// The key of a record.
+    pub fn of_record(record: &Record) -> Self {
+        Self::escaped(record.key())
     }
 
     /// The key with this stored form.
@@ -77,65 +86,45 @@ impl Key {
     /// # Errors
     /// [`InvalidKey`] when no key has it.
     pub fn from_stored(stored: &[u8]) -> Result<Self, InvalidKey> {
-        match stored {
-            [PART, ..] => {
-                let key = Self(ThinArc::from_header_and_slice((), stored));
-                key.check_part().then_some(key).ok_or(InvalidKey::Malformed)
+        let (key, part) = split(stored);
+        check_key(key)?;
+        let is_valid = match (stored, part) {
+            ([PART, ..], [VALUE_SHARE, id @ ..]) => id.len() == SHARE_BYTES,
+            ([PART, ..], [MEMBER, member @ ..]) => member.len() <= MAX_MEMBER_BYTES,
+            ([PART, ..], [MEMBER_SHARE, rest @ ..]) => {
+                (SHARE_BYTES..=SHARE_BYTES + MAX_MEMBER_BYTES).contains(&rest.len())
             }
-            [ESCAPED, bytes @ ..] => match bytes {
-                [PART | ESCAPED, ..] => Self::new(bytes),
-                _ => Err(InvalidKey::Malformed),
-            },
-            bytes => Self::new(bytes),
-        }
+            ([ESCAPED, PART | ESCAPED, ..], _) => true,
+            ([PART | ESCAPED, ..], _) => false,
+            _ => true,
+        };
+        is_valid.then(|| Self::from_valid(stored)).ok_or(InvalidKey::Malformed)
     }
 
-    fn build(pieces: &[&[u8]]) -> Self {
-        Self(ThinArc::from_header_and_slice((), &pieces.concat()))
-    }
-
-    /// Whether the stored form of a part is valid.
-    fn check_part(&self) -> bool {
-        let (key, part) = self.split();
-        let is_key = Self::new(key).is_ok();
-        is_key
-            && match part {
-                [VALUE_SHARE, id @ ..] => id.len() == SHARE_BYTES,
-                [MEMBER, rest @ ..] => match member_end(rest) {
-                    Some(end) => {
-                        let (member, id) = rest.split_at(end);
-                        let is_member = member.len() <= 2 * MAX_MEMBER_BYTES + END.len()
-                            && unescaped(member).is_some_and(|m| m.len() <= MAX_MEMBER_BYTES);
-                        is_member && matches!(id.len(), 0 | SHARE_BYTES)
-                    }
-                    None => false,
-                },
-                _ => false,
-            }
+    /// The same for what a key has had as its stored form.
+    pub(super) fn from_valid(stored: &[u8]) -> Self {
+        Self(ThinArc::from_header_and_slice((), stored))
     }
 
     /// The bytes of the key, or of the key that this part belongs to.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
-        self.split().0
+        split(self.stored()).0
     }
 
-    /// The key and, if this is a part, what follows it in the stored form.
-    fn split(&self) -> (&[u8], &[u8]) {
-        match self.stored() {
-            [PART, high, low, rest @ ..] => {
-                let length = usize::from(u16::from_be_bytes([*high, *low]));
-                rest.split_at_checked(length).unwrap_or_default()
-            }
-            [ESCAPED, key @ ..] | key => (key, &[]),
-        }
-    }
-
-    /// The form in which it is stored and sent. No other key has the same.
+    /// The form in which it is logged and sent. No other key has the same.
+    #[inline]
     pub fn stored(&self) -> &[u8] {
         &self.0.slice
     }
 
+    /// The length of the stored form of a part without its share and its member, if the key has this length.
+    pub(super) const fn part_bytes(key_bytes: usize) -> usize {
+        5 + key_bytes
+    }
+
     /// Whether it is a part of a key.
+    #[inline]
     pub fn is_part(&self) -> bool {
         self.stored().first() == Some(&PART)
     }
@@ -143,11 +132,7 @@ impl Key {
     /// The key that this part belongs to, or the key itself.
     #[must_use]
     pub fn whole(&self) -> Self {
-        if !self.is_part() {
-            return self.clone();
-        }
-        // It was valid when the part was made.
-        Self::new(self.as_bytes()).unwrap_or_else(|_| self.clone())
+        if self.is_part() { Self::escaped(self.as_bytes()) } else { self.clone() }
     }
 
     /// A member of this key.
@@ -159,48 +144,49 @@ impl Key {
         if member.len() > MAX_MEMBER_BYTES {
             return Err(InvalidKey::MemberTooLong { bytes: member.len() });
         }
-        let escaped: Cow<'_, [u8]> = if member.contains(&0) {
-            let escape = |byte: &u8| if *byte == 0 { vec![0, 255] } else { vec![*byte] };
-            member.iter().flat_map(escape).collect()
-        } else {
-            member.into()
-        };
-        let [high, low] = self.length();
-        let start = [PART, high, low];
-        Ok(Self::build(&[&start, self.as_bytes(), &[MEMBER], &escaped, &END]))
-    }
-
-    fn length(&self) -> [u8; 2] {
-        u16::try_from(self.as_bytes().len()).unwrap_or(u16::MAX).to_be_bytes()
+        Ok(self.part(Some(member), None))
     }
 
     /// A share of the counter that is the value of this key, or of this member.
     #[must_use]
     pub fn with_share(&self, id: ShareId) -> Self {
-        let (node, begun) = (id.node.as_u64().to_be_bytes(), id.begun.as_nanos().to_be_bytes());
-        if self.is_part() {
-            return Self::build(&[self.stored(), &node, &begun]);
-        }
-        let [high, low] = self.length();
-        let start = [PART, high, low];
-        Self::build(&[&start, self.as_bytes(), &[VALUE_SHARE], &node, &begun])
+        self.part(self.member(), Some(id))
+    }
+
+    /// Another part of the same key, or the key itself.
+    pub(super) fn part(&self, member: Option<&[u8]>, share: Option<ShareId>) -> Self {
+        let kind = match (member, share) {
+            (None, None) => return self.whole(),
+            (None, Some(_)) => VALUE_SHARE,
+            (Some(_), None) => MEMBER,
+            (Some(_), Some(_)) => MEMBER_SHARE,
+        };
+        let key = self.as_bytes();
+        let [.., high, middle, low] = key.len().to_be_bytes();
+        let id = share.map(|id| {
+            (u128::from(id.node.as_u64()) << 64 | u128::from(id.begun.as_nanos())).to_be_bytes()
+        });
+        let id = id.as_ref().map_or(&[][..], |id| id);
+        Self(joined(
+            (),
+            &[&[PART, high, middle, low], key, &[kind], id, member.unwrap_or_default()],
+        ))
     }
 
     /// The member that it is, or is a share of.
-    pub fn member(&self) -> Option<Cow<'_, [u8]>> {
-        match self.split().1 {
-            [MEMBER, rest @ ..] => unescaped(rest.get(..member_end(rest)?)?),
+    #[inline]
+    pub fn member(&self) -> Option<&[u8]> {
+        match split(self.stored()).1 {
+            [MEMBER, member @ ..] => Some(member),
+            [MEMBER_SHARE, rest @ ..] => rest.get(SHARE_BYTES..),
             _ => None,
         }
     }
 
     /// Which share of a counter it is, if it is one.
+    #[inline]
     pub fn share(&self) -> Option<ShareId> {
-        let id = match self.split().1 {
-            [VALUE_SHARE, id @ ..] => id,
-            [MEMBER, rest @ ..] => rest.get(member_end(rest)?..)?,
-            _ => return None,
-        };
+        let [VALUE_SHARE | MEMBER_SHARE, id @ ..] = split(self.stored()).1 else { return None };
         let (node, begun) = id.split_first_chunk()?;
         Some(ShareId {
             node: NodeId::new(u64::from_be_bytes(*node)),
@@ -211,22 +197,7 @@ impl Key {
     /// What a client reads and writes: the key or the member that this is a share of, or itself.
     #[must_use]
     pub fn cell(&self) -> Self {
-        if self.share().is_none() {
-            return self.clone();
-        }
-        match self.split().1 {
-            [MEMBER, ..] => {
-                let end = self.stored().len() - SHARE_BYTES;
-                Self::build(&[self.stored().get(..end).unwrap_or_default()])
-            }
-            _ => self.whole(),
-        }
-    }
-
-    /// Whether it is a share of this member.
-    pub fn is_share_of(&self, member: &Self) -> bool {
-        let (share, member) = (self.stored(), member.stored());
-        share.len() == member.len() + SHARE_BYTES && share.starts_with(member)
+        if self.share().is_some() { self.part(self.member(), None) } else { self.clone() }
     }
 
     /// The key as text, if it is UTF-8.
@@ -240,30 +211,41 @@ impl Key {
     }
 }
 
-/// The length of an escaped member, with its end.
-fn member_end(bytes: &[u8]) -> Option<usize> {
-    let mut from = 0;
-    loop {
-        let zero = from + bytes.get(from..)?.iter().position(|byte| *byte == 0)?;
-        match bytes.get(zero + 1)? {
-            1 => return Some(zero + END.len()),
-            _ => from = zero + 2,
+/// The key in a stored form and, if that is a part, what follows it.
+#[inline]
+fn split(stored: &[u8]) -> (&[u8], &[u8]) {
+    match stored {
+        [PART, high, middle, low, rest @ ..] => {
+            let length = usize::from(*high) << 16 | usize::from(*middle) << 8 | usize::from(*low);
+            rest.split_at_checked(length).unwrap_or_default()
         }
+        [ESCAPED, key @ ..] | key => (key, &[]),
     }
 }
 
-/// The member that was escaped like this. `None` if none was.
-fn unescaped(escaped: &[u8]) -> Option<Cow<'_, [u8]>> {
-    let escaped = escaped.strip_suffix(&END)?;
-    if !escaped.contains(&0) {
-        return Some(escaped.into());
+fn check_key(key: &[u8]) -> Result<&[u8], InvalidKey> {
+    let bytes = without_database(key).len();
+    if bytes > MAX_KEY_BYTES { Err(InvalidKey::TooLong { bytes }) } else { Ok(key) }
+}
+
+/// The key without any bytes.
+impl Default for Key {
+    fn default() -> Self {
+        Self::from_valid(&[])
     }
-    let (mut member, mut rest) = (Vec::with_capacity(escaped.len()), escaped);
-    while let [byte, after @ ..] = rest {
-        member.push(*byte);
-        rest = if *byte == 0 { after.strip_prefix(&[255])? } else { after };
+}
+
+impl Ord for Key {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let by_key = self.as_bytes().cmp(other.as_bytes());
+        by_key.then_with(|| (self.member(), self.share()).cmp(&(other.member(), other.share())))
     }
-    Some(member.into())
+}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl Hash for Key {
@@ -278,7 +260,7 @@ impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Key({:?}", self.to_text())?;
         if let Some(member) = self.member() {
-            write!(f, ", member {:?}", String::from_utf8_lossy(&member))?;
+            write!(f, ", member {:?}", String::from_utf8_lossy(member))?;
         }
         if let Some(ShareId { node, begun }) = self.share() {
             write!(f, ", share {node} {}", begun.as_nanos())?;
@@ -296,11 +278,8 @@ impl fmt::Display for Key {
 /// Why bytes are not a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKey {
-    /// There are no bytes.
-    #[error("the key is empty; it must have 1 to {MAX_KEY_BYTES} bytes")]
-    Empty,
     /// There are more than [`MAX_KEY_BYTES`] bytes.
-    #[error("the key has {bytes} bytes; it must have 1 to {MAX_KEY_BYTES} bytes")]
+    #[error("the key has {bytes} bytes; it must have at most {MAX_KEY_BYTES} bytes")]
     TooLong {
         /// Length of the refused key.
         bytes: usize,
@@ -321,12 +300,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_has_one_to_1024_bytes_not_characters() {
-        assert_eq!(Key::new(""), Err(InvalidKey::Empty));
-        assert!(Key::new("k").is_ok());
-        assert!(Key::new("k".repeat(1_024)).is_ok());
-        assert_eq!(Key::new("k".repeat(1_025)), Err(InvalidKey::TooLong { bytes: 1_025 }));
-        assert_eq!(Key::new("é".repeat(513)), Err(InvalidKey::TooLong { bytes: 1_026 }));
+    fn a_key_has_up_to_64_kib_in_every_database() {
+        for prefix in ["", "\0db15\0"] {
+            let key = |name: String| Key::new(format!("{prefix}{name}"));
+            assert!(key(String::new()).is_ok());
+            let longest = key("k".repeat(65_536)).unwrap();
+            assert_eq!(longest.with_member("m").unwrap().whole(), longest);
+            assert_eq!(key("é".repeat(32_769)), Err(InvalidKey::TooLong { bytes: 65_538 }));
+        }
     }
 
     #[test]
@@ -341,7 +322,8 @@ mod tests {
     }
 
     /// Keys and members that could be taken for something else.
-    const TRICKY: [&[u8]; 10] = [
+    const TRICKY: [&[u8]; 11] = [
+        b"",
         b"a",
         b"ab",
         b"\0",
@@ -362,7 +344,7 @@ mod tests {
         let share =
             |node, begun| ShareId { node: NodeId::new(node), begun: Timestamp::from_nanos(begun) };
         let shares = [None, Some(share(0, 0)), Some(share(1, u64::MAX)), Some(share(u64::MAX, 1))];
-        let members = TRICKY.into_iter().chain([&b""[..]]).map(Some).chain([None]);
+        let members = TRICKY.into_iter().map(Some).chain([None]);
         let members: Vec<_> = members.collect();
         let mut all = Vec::new();
         for key in TRICKY {
@@ -388,13 +370,12 @@ mod tests {
         for (place, (part, member, share)) in all.iter().enumerate() {
             let whole = Key::new(part.as_bytes()).unwrap();
             assert_eq!(
-                (part.whole(), part.member().as_deref(), part.share()),
+                (part.whole(), part.member(), part.share()),
                 (whole.clone(), *member, *share)
             );
             assert_eq!(part.is_part(), member.is_some() || share.is_some());
             let cell = member.map_or(whole, |member| part.with_member(member).unwrap());
             assert_eq!(part.cell(), cell);
-            assert_eq!(part.is_share_of(&cell), member.is_some() && share.is_some());
             assert_eq!(Key::from_stored(part.stored()), Ok(part.clone()));
             assert!(all.iter().skip(place + 1).all(|(other, ..)| other != part), "{part:?}");
         }
@@ -415,21 +396,16 @@ mod tests {
 
     #[test]
     fn what_no_key_is_stored_as_is_refused() {
-        let member = Key::new("k").unwrap().with_member("m").unwrap();
-        for length in 1..member.stored().len() {
-            assert!(Key::from_stored(&member.stored()[..length]).is_err(), "{length}");
+        let member = Key::new("k").unwrap().with_member("").unwrap();
+        let id = ShareId { node: NodeId::new(1), begun: Timestamp::ZERO };
+        for part in [member.clone(), member.with_share(id), member.whole().with_share(id)] {
+            for length in 1..part.stored().len() {
+                assert!(Key::from_stored(&part.stored()[..length]).is_err(), "{part:?} {length}");
+            }
         }
-        for more in [&[0][..], &[0; 15], &[0; 17]] {
-            assert!(Key::from_stored(&[member.stored(), more].concat()).is_err());
-        }
-        let malformed: [&[u8]; 6] = [
-            b"",
-            b"\x02a",
-            b"\x02",
-            b"\x01\0\0\x02m\0\x01",
-            b"\x01\0\x01k\x03m\0\x01",
-            b"\x01\0\x01k\x02\0\x02\0\x01",
-        ];
+        let longer = [member.whole().with_share(id).stored(), &[0]].concat();
+        let malformed: [&[u8]; 5] =
+            [b"\x02a", b"\x02", b"\x01\0\0\x09k\x02m", b"\x01\0\0\x01k\x04m", &longer];
         for stored in malformed {
             assert!(Key::from_stored(stored).is_err(), "{stored:?}");
         }
@@ -437,7 +413,7 @@ mod tests {
         let refused = Err(InvalidKey::MemberTooLong { bytes: MAX_MEMBER_BYTES + 1 });
         assert_eq!(member.whole().with_member(&long), refused);
         let longest = member.whole().with_member(&long[1..]).unwrap();
-        assert_eq!(longest.member().as_deref(), Some(&long[1..]));
+        assert_eq!(longest.member(), Some(&long[1..]));
         assert_eq!(Key::from_stored(longest.stored()), Ok(longest));
     }
 

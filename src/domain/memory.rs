@@ -8,11 +8,10 @@
 //! other nodes are never refused. If replicas dropped entries that others keep, they would differ for ever.
 //! Replicas of Redis ignore `maxmemory` for the same reason.
 
-use super::{Content, Entry, Key, ValueKind};
+use super::{Content, Entry, Key, Value};
 
-/// What an entry takes in the tables of a store, beside its key and value. It is 44 on average. The rest is for what removals
-/// leave empty.
-const SLOT_BYTES: usize = (size_of::<Key>() + size_of::<Entry>()) * 3 / 2;
+/// What a record takes in the maps of a store: a hash, a pointer and a control byte, in maps that are about 60 % full.
+const SLOT_BYTES: usize = 36;
 
 /// A reference count and the length come before shared bytes.
 const HEAD_BYTES: usize = 2 * size_of::<usize>();
@@ -20,24 +19,25 @@ const HEAD_BYTES: usize = 2 * size_of::<usize>();
 /// Allocators hand out multiples of this size.
 const GRAIN_BYTES: usize = 16;
 
-/// The cost of a part in the index of its key: two pointers, as trees are about two thirds full.
-const INDEXED_BYTES: usize = 2 * size_of::<Key>();
+/// What a packed record adds to the bytes of its key and its value: lengths, flags and the version.
+const PACKED_BYTES: usize = 19;
 
-/// The cost of a key that waits for its expiry. It is in a list, which doubles when it is full.
-const QUEUED_BYTES: usize = 2 * size_of::<Key>();
+/// What a member adds to the bytes of its name and its value, about.
+const MEMBER_BYTES: usize = 24;
+
+/// The cost of a key that waits for its expiry.
+pub(super) const QUEUED_BYTES: usize = 16;
 
 impl Content {
-    /// The memory that an entry with this content takes under this key, in bytes, including overhead.
+    /// The memory that an entry with this content adds under this key, in bytes. It is exact for a short value without an expiry,
+    /// and an estimate otherwise.
     pub fn memory_bytes(&self, key: &Key) -> usize {
-        let value = self.value().map_or(0, |value| {
-            let queued = value.until().filter(|_| !value.is_freed());
-            // All elements of sets share one value.
-            let is_shared = value.kind() == ValueKind::Nothing;
-            let held = if is_shared { 0 } else { shared_bytes(value.held_bytes()) };
-            held + queued.map_or(0, |_| QUEUED_BYTES)
-        });
-        let indexed = if key.is_part() { INDEXED_BYTES } else { 0 };
-        SLOT_BYTES + shared_bytes(key.stored().len()) + value + indexed
+        let value = self.value().map_or(1, Value::held_bytes);
+        if key.is_part() {
+            return MEMBER_BYTES + key.member().map_or(0, <[u8]>::len) + value;
+        }
+        let queued = self.value().and_then(Value::until).map_or(0, |_| QUEUED_BYTES);
+        record_bytes(PACKED_BYTES + key.as_bytes().len() + value) + queued
     }
 }
 
@@ -93,15 +93,20 @@ pub struct MemoryFull {
     pub limit_bytes: u64,
 }
 
+/// The memory of a record with this many bytes, in a store. Its head has a pointer more.
+pub(super) const fn record_bytes(length: usize) -> usize {
+    SLOT_BYTES + shared_bytes(size_of::<usize>() + length)
+}
+
 /// The memory of this many shared bytes.
-const fn shared_bytes(length: usize) -> usize {
+pub(super) const fn shared_bytes(length: usize) -> usize {
     (HEAD_BYTES + length).next_multiple_of(GRAIN_BYTES)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{NodeId, Timestamp, Value, Version};
+    use crate::domain::{KeyedEntry, NodeId, Record, Timestamp, Version};
 
     fn key(bytes: usize) -> Key {
         Key::new("k".repeat(bytes)).unwrap()
@@ -118,17 +123,17 @@ mod tests {
     /// The documentation states these costs. If this fails, types have changed size.
     #[test]
     #[cfg(target_pointer_width = "64")]
-    fn an_entry_takes_48_bytes_and_its_key_and_value_with_their_heads_rounded_up() {
-        assert_eq!((size_of::<Key>(), size_of::<Value>(), size_of::<Entry>()), (8, 8, 24));
-        assert_eq!((SLOT_BYTES, HEAD_BYTES), (48, 16));
-        // A slot has this size inside a table too, where a pair might need padding.
-        assert_eq!(size_of::<(Key, Entry)>(), size_of::<Key>() + size_of::<Entry>());
+    fn a_string_takes_36_bytes_and_44_more_than_its_key_and_value_rounded_up() {
+        assert_eq!(size_of::<Option<Record>>(), 8);
         for (key_bytes, value_bytes, total) in
-            [(1, 0, 48 + 32 + 32), (16, 15, 48 + 32 + 32), (17, 1_000, 48 + 48 + 1_024)]
+            [(1, 0, 36 + 48), (16, 100, 36 + 160), (17, 100, 36 + 176)]
         {
-            assert_eq!(live(value_bytes).memory_bytes(&key(key_bytes)), total);
+            let (key, content) = (key(key_bytes), live(value_bytes));
+            assert_eq!(content.memory_bytes(&key), total);
+            let mut record = Record::new(key.as_bytes());
+            record.merge_all([&KeyedEntry::new(key, entry(content))]);
+            assert_eq!(record.memory_bytes(), total as u64);
         }
-        assert_eq!(Content::Tombstone.memory_bytes(&key(1)), 48 + 32);
     }
 
     /// Every limit around every amount of memory, for every pair of held and written content.
@@ -161,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_limit() {
-        let refused = MemoryLimit::bytes(100).check_growth(0, &key(1), None, &live(1));
+        let refused = MemoryLimit::bytes(100).check_growth(99, &key(1), None, &live(1));
         assert_eq!(refused, Err(MemoryFull { limit_bytes: 100 }));
         assert_eq!(MemoryLimit::bytes(100).as_bytes(), Some(100));
         assert_eq!(MemoryLimit::default(), MemoryLimit::NONE);

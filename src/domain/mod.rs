@@ -2,7 +2,7 @@
 //!
 //! Everything here is a plain value: no async, no I/O, no clock, no randomness, no serialization. Decisions
 //! that depend on order, counts or time are made here and tested exhaustively. The layers above only carry
-//! them out. The domain uses nothing from outside but `thiserror`, `triomphe`, `wildmatch` and a stable hash.
+//! them out. The domain uses nothing from outside but `thiserror`, `bytes`, `triomphe`, `wildmatch` and two stable hashes.
 
 mod access;
 mod change_ring;
@@ -13,6 +13,7 @@ mod cluster_relation;
 mod compaction;
 mod completeness;
 mod confirmation;
+pub mod data;
 mod database;
 mod digest;
 mod entry;
@@ -26,23 +27,25 @@ mod home;
 mod horizon;
 mod key;
 mod key_filter;
+mod key_list;
 mod key_state;
 mod listing;
 mod log_rate_limiter;
-mod member_slice;
 mod members;
 mod memory;
+mod partition;
 mod policy;
 mod quorum;
 mod read_quorum;
-mod recount;
 mod restart;
 mod seeds;
+mod shared_bytes;
 mod start;
 mod stopping;
 mod summary;
 mod trace;
 mod value;
+mod varint;
 mod version;
 mod write_quorum;
 mod writing;
@@ -58,38 +61,39 @@ pub use cluster_relation::ClusterRelation;
 pub use compaction::LogSizes;
 pub use completeness::Completeness;
 pub use confirmation::Confirmation;
-pub use database::{DATABASES, database_prefix, without_database};
+pub use data::{Collection, Editor, Effect, KeyChange, Life, Merged, Record, Score, StoreStats};
+pub use database::{DATABASES, database_prefix, split_database, without_database};
 pub use digest::{
     BUCKETS, Bucket, BucketSet, Digest, DigestLevel, Fingerprint, GROUP_BUCKETS, GROUPS, Group,
-    KeyHash,
+    KeyHash, PARTITION_BUCKETS, SLICES,
 };
 pub use entry::{Content, Entry, KeyedEntry, Part};
 pub use expiry_queue::ExpiryQueue;
 pub use forget_member::{CannotForget, Forgotten};
-pub use found::{Found, KeyType, Life, ReadTarget};
+pub use found::{Found, KeyType, ReadTarget};
 pub use hints::HintQueue;
 pub use home::{home_nodes, time_left};
 pub use horizon::{Evidence, LATE_NS, MatchingComparison, Proposal, counted, is_proposer};
 pub use key::{InvalidKey, Key, MAX_KEY_BYTES, MAX_MEMBER_BYTES, MAX_STORED_KEY_BYTES, ShareId};
 pub use key_filter::KeyFilter;
-pub use key_state::{KeyChange, KeyState};
+pub use key_list::KeyList;
+pub use key_state::KeyState;
 pub use listing::{Cursor, InvalidCursor, KeyPage};
 pub use log_rate_limiter::LogRateLimiter;
-pub use member_slice::{MemberOrder, MemberPlace, MemberSlice, Score};
 pub use members::{
     FORGOTTEN_AHEAD, Liveness, Member, MemberState, MemberView, Phase, RecordChange,
 };
 pub use memory::{MemoryFull, MemoryLimit};
+pub use partition::{PARTITIONS, Partition, slot};
 pub use policy::{OpKind, Policy, PolicyRule};
 pub use quorum::{InvalidQuorum, Progress, QuorumSpec, Required};
 pub use read_quorum::ReadQuorum;
-pub use recount::Recount;
 pub use seeds::{SeedAnswers, SeedsMet};
 pub use start::{Contact, LocalData, RoundSummary, Start};
 pub use stopping::{QuorumKind, StopCheck, StopCheckMember, StopRisk};
 pub use summary::{Summary, SyncAction};
 pub use trace::TraceContext;
-pub use value::{MAX_VALUE_BYTES, Value, ValueKind};
+pub use value::{MAX_VALUE_BYTES, Value, ValueKind, parse_number};
 pub use version::{InvalidNodeId, NodeId, Timestamp, Version};
 pub use write_quorum::WriteQuorum;
 pub use writing::Arrival;

@@ -14,10 +14,11 @@ use std::sync::LazyLock;
 use triomphe::{Arc, ThinArc};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::shared_bytes::joined;
 use super::{Score, Timestamp};
 
 /// The largest limit for values that can be configured, in bytes.
-pub const MAX_VALUE_BYTES: usize = 16 << 20;
+pub const MAX_VALUE_BYTES: usize = 64 << 20;
 
 /// What a value was written as. Clients get it back in the same form. The numbers are those of logs and messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,8 +39,23 @@ pub enum ValueKind {
     Element = 7,
 }
 
+impl ValueKind {
+    /// The kind of a value with this [form](Value::form).
+    pub(super) const fn of_form(form: u8) -> Self {
+        match form & !FREED_FORM {
+            0 => Self::Text,
+            3 => Self::Nothing,
+            4 => Self::Sum,
+            5 => Self::Lifetime,
+            6 => Self::Score,
+            7 => Self::Element,
+            _ => Self::Binary,
+        }
+    }
+}
+
 /// Set in the form of a value that was freed or lost.
-const FREED_FORM: u8 = 0x40;
+pub(super) const FREED_FORM: u8 = 0x40;
 
 /// Set in the first byte if the last eight bytes say when the value expires.
 const EXPIRES: u8 = 0x80;
@@ -95,15 +111,6 @@ impl Value {
         NOTHING.clone()
     }
 
-    /// All elements of expired sets share this.
-    fn freed_nothing() -> Self {
-        static FREED: LazyLock<Value> = LazyLock::new(|| {
-            let nothing = Value::nothing();
-            Value::build(nothing.form() | FREED_FORM, &nothing.hash().to_le_bytes(), None)
-        });
-        FREED.clone()
-    }
-
     /// A share of a counter.
     pub fn sum(sum: i64) -> Self {
         Self::build(ValueKind::Sum as u8, &sum.to_le_bytes(), None)
@@ -153,14 +160,11 @@ impl Value {
         is_valid.then(|| Self::build(form, bytes, until))
     }
 
-    fn build(form: u8, bytes: &[u8], until: Option<Timestamp>) -> Self {
-        let mut held = Vec::with_capacity(1 + bytes.len() + UNTIL_BYTES);
-        held.push(if until.is_some() { form | EXPIRES } else { form });
-        held.extend_from_slice(bytes);
-        if let Some(until) = until {
-            held.extend_from_slice(&until.as_nanos().to_le_bytes());
-        }
-        Self(ThinArc::from_header_and_slice((), &held))
+    pub(super) fn build(form: u8, bytes: &[u8], until: Option<Timestamp>) -> Self {
+        Self(match until {
+            None => joined((), &[&[form], bytes]),
+            Some(until) => joined((), &[&[form | EXPIRES], bytes, &until.as_nanos().to_le_bytes()]),
+        })
     }
 
     /// The same value, with this time of expiry. Copies the bytes.
@@ -178,9 +182,6 @@ impl Value {
     /// What stays of a value after its key has expired.
     #[must_use]
     pub fn freed(&self) -> Self {
-        if *self == Self::nothing() {
-            return Self::freed_nothing();
-        }
         Self::build(self.form() | FREED_FORM, &self.hash().to_le_bytes(), self.until())
     }
 
@@ -192,24 +193,18 @@ impl Value {
 
     /// What it was written as.
     pub fn kind(&self) -> ValueKind {
-        match self.form() & !FREED_FORM {
-            0 => ValueKind::Text,
-            3 => ValueKind::Nothing,
-            4 => ValueKind::Sum,
-            5 => ValueKind::Lifetime,
-            6 => ValueKind::Score,
-            7 => ValueKind::Element,
-            _ => ValueKind::Binary,
-        }
+        ValueKind::of_form(self.form())
     }
 
     /// The number for its kind, and for whether it was freed, in logs and messages.
+    #[inline]
     pub fn form(&self) -> u8 {
         self.0.slice.first().map_or(0, |form| form & !EXPIRES)
     }
 
     /// Whether the bytes are gone, because the key has expired. [`as_bytes`](Self::as_bytes) is then a hash of them,
     /// or empty if the value is lost.
+    #[inline]
     pub fn is_freed(&self) -> bool {
         self.form() & FREED_FORM != 0
     }
@@ -226,6 +221,7 @@ impl Value {
     }
 
     /// When it expires, if it does.
+    #[inline]
     pub fn until(&self) -> Option<Timestamp> {
         let expires = self.0.slice.first().is_some_and(|form| form & EXPIRES != 0);
         let until = self.0.slice.last_chunk().filter(|_| expires)?;
@@ -233,6 +229,7 @@ impl Value {
     }
 
     /// The bytes.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         let expires = self.0.slice.first().is_some_and(|form| form & EXPIRES != 0);
         let end = self.0.slice.len() - if expires { UNTIL_BYTES } else { 0 };
@@ -261,11 +258,7 @@ impl Value {
 
     /// The number, if it is one in decimal digits, as counters need it.
     pub fn as_number(&self) -> Option<i64> {
-        let text = std::str::from_utf8(self.as_bytes()).ok()?;
-        // Rust would also accept a plus sign and leading zeros. Redis does not.
-        let is_plain =
-            matches!(text.as_bytes(), [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
-        text.parse().ok().filter(|_| is_plain && !self.is_freed())
+        parse_number(self.as_bytes()).filter(|_| !self.is_freed())
     }
 
     /// If it is a lifetime: the end of the life before.
@@ -281,13 +274,31 @@ impl Value {
 
     /// A hash of the bytes. It stays the same when the value is freed, and is 0 if it is lost.
     pub(super) fn hash(&self) -> u64 {
-        let bytes = self.as_bytes();
-        match bytes.first_chunk() {
-            Some(hash) if self.is_freed() => u64::from_le_bytes(*hash),
-            None if self.is_freed() => 0,
-            _ => xxh3_64(bytes),
-        }
+        content_hash(self.is_freed(), self.as_bytes())
     }
+}
+
+/// See [`Value::hash`].
+pub(super) fn content_hash(is_freed: bool, bytes: &[u8]) -> u64 {
+    if is_freed {
+        bytes.first_chunk().map_or(0, |hash| u64::from_le_bytes(*hash))
+    } else {
+        xxh3_64(bytes)
+    }
+}
+
+/// A whole number in its shortest form, as Redis requires it: no plus sign, no zeros before it, no spaces.
+pub fn parse_number(text: &[u8]) -> Option<i64> {
+    let (sign, digits) = match text {
+        [b'0'] => return Some(0),
+        [b'1'..=b'9', ..] => (1, text),
+        [b'-', digits @ ..] if matches!(digits, [b'1'..=b'9', ..]) => (-1, digits),
+        _ => return None,
+    };
+    digits.iter().try_fold(0_i64, |number, digit| {
+        let digit = digit.is_ascii_digit().then(|| i64::from(digit - b'0'))?;
+        number.checked_mul(10)?.checked_add(sign * digit)
+    })
 }
 
 /// This order only matters for ties between versions. It is the same whether the values were freed or not. But of a

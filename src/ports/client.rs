@@ -159,6 +159,8 @@ pub struct RequestOptions {
     pub ttl: Option<Duration>,
     /// For writes and removals only: when they change anything. They then need a majority of the replicas.
     pub condition: Option<WriteCondition>,
+    /// For writes of values only: whether the value and the member may be as long as those of a Redis client.
+    pub has_redis_limits: bool,
     /// The trace that the request belongs to. It is passed on to other nodes and appears in log lines.
     pub trace: Option<TraceContext>,
 }

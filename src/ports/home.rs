@@ -30,8 +30,8 @@ pub struct HomeCall {
 }
 
 impl HomeCall {
-    /// The maximum length of a call and of its answer: the largest value that can be configured, and what goes with it.
-    pub const MAX_BYTES: usize = (16 << 20) + (256 << 10);
+    /// The maximum length of a call and of its answer: room for several values and members of the largest size.
+    pub const MAX_BYTES: usize = 256 << 20;
 }
 
 /// What the home node does.
@@ -151,24 +151,15 @@ pub enum Refusal {
     /// The condition of a write is not met.
     #[error("the condition is not met; nothing was changed")]
     ConditionFailed,
-    /// The key has as many members as allowed.
-    #[error("the key has as many members as a key may have; spread them over several keys")]
-    TooManyMembers,
-    /// The call or its reply is longer than [`HomeCall::MAX_BYTES`].
+    /// The call or its reply is longer than [`HomeCall::MAX_BYTES`], or it writes too much.
     #[error(
-        "the request or its reply exceeds 16 MiB; nothing was changed; split it into smaller requests"
+        "the request or its reply exceeds 256 MiB, or it writes too much: 2 GiB, or many members of a very long key; nothing was changed; split it into smaller requests"
     )]
     TooLong,
 }
 
 impl Refusal {
     /// All of them, in the order of their numbers in messages, from 1.
-    pub const ALL: [Self; 6] = [
-        Self::WrongType,
-        Self::NotANumber,
-        Self::OutOfRange,
-        Self::ConditionFailed,
-        Self::TooManyMembers,
-        Self::TooLong,
-    ];
+    pub const ALL: [Self; 5] =
+        [Self::WrongType, Self::NotANumber, Self::OutOfRange, Self::ConditionFailed, Self::TooLong];
 }

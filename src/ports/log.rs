@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::domain::{Key, KeyedEntry, LogSizes, Timestamp, Version};
 
-use super::StoreStats;
+use crate::domain::StoreStats;
 
 /// The node's log.
 ///
@@ -128,8 +128,8 @@ pub trait ReplayVisitor: Send + 'static {
 
     /// A visitor that does the same on another thread, if that is possible. Records of different keys
     /// then come in any order and at the same time. Records of one key and its parts come in order and to one
-    /// visitor. Records without a key come in order and to the first visitor. A horizon of zero comes after all
-    /// records before it, and before all others. All visitors are dropped when the replay returns.
+    /// visitor. Records without a key come in order and to the first visitor, and horizons to all others too. A horizon
+    /// of zero comes only to the first, after all records before it, and before all others. All visitors are dropped when the replay returns.
     fn another(&self) -> Option<Box<dyn ReplayVisitor>> {
         None
     }

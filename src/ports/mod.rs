@@ -25,6 +25,7 @@ mod replica;
 mod scheduling;
 mod status;
 mod store;
+pub mod store_contract;
 mod transport;
 mod watch;
 
@@ -56,7 +57,7 @@ pub use scheduling::yield_to_ready_tasks;
 pub use status::{
     ClusterStatus, ComparisonStats, MemberStatus, NodeStats, NodeStatus, ReloadStats,
 };
-pub use store::{Merged, Store, StoreStats};
+pub use store::{ChangeRecord, Store, VisitRecord};
 pub use transport::{
     Announcement, HandshakeError, PROTOCOL_VERSION, Peer, PeerCall, PeerError, PeerTransport,
     ProtocolRange,
@@ -71,5 +72,5 @@ pub use self::{
     authenticator::MockAuthenticator, client::MockClientApi, clock::MockClock,
     detector::MockFailureDetector, hook::MockHook, log::MockBackupStream, log::MockOpLog,
     metadata::MockMetadataStore, quarantine::MockQuarantine, replica::MockReplicaApi,
-    store::MockStore, transport::MockPeerTransport, watch::MockChangeStream,
+    transport::MockPeerTransport, watch::MockChangeStream,
 };

@@ -1,14 +1,14 @@
 //! Programs: reads and writes on any keys that happen at one moment.
 //!
 //! A protocol adapter with commands that the other ports do not have, such as that of Redis, expresses them as programs. The
-//! [home node](crate::domain::home_nodes) carries them out, one after the other. So in a healthy cluster no two of them
+//! [home node](crate::domain::home_nodes) carries them out, one after the other. So in a healthy cluster no two that write
 //! see each other half done, whichever nodes their clients use.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::domain::{Found, Key, KeyPage, KeyType, MemberSlice, OpKind, Timestamp, Value};
+use crate::domain::{Cursor, Found, Key, KeyPage, KeyType, OpKind, Record, Timestamp, Value};
 
 use super::{ClientError, Listing, Verdict, WaitTimes};
 
@@ -22,6 +22,11 @@ pub trait Program: Send + Sync + 'static {
 
     /// Whether it may write. If not, the node that the client has called can carry it out.
     fn writes(&self) -> bool;
+
+    /// About how long it is together with what it removes and returns, in bytes. A long one gets more time.
+    fn bytes(&self) -> usize {
+        0
+    }
 
     /// The keys that it names. It may use others, but a node that lacks the newest entries of these fetches them first.
     fn keys(&self) -> Vec<Key>;
@@ -66,6 +71,9 @@ pub trait Transaction {
     /// [`ClientError::Vetoed`]. Then the program must undo these writes. If it never asks, it is refused as a whole.
     fn check_writes(&mut self) -> Result<(), ClientError>;
 
+    /// A snapshot of all that is held of a key.
+    fn record(&mut self, key: &Key) -> Option<Record>;
+
     /// The value of a key or a member, if it lives.
     fn get(&mut self, cell: &Key) -> Option<Found>;
 
@@ -75,24 +83,30 @@ pub trait Transaction {
     /// When a key expires. `None` if it never does, or does not exist.
     fn expires(&mut self, key: &Key) -> Option<Timestamp>;
 
-    /// The newest timestamp in a key, also of removals.
-    fn changed(&mut self, key: &Key) -> Timestamp;
+    /// Removals up to this time may have been forgotten.
+    fn horizon(&self) -> Timestamp;
 
-    /// Members that live, each with its value.
-    fn members(&mut self, slice: &MemberSlice) -> Vec<(Key, Found)>;
+    /// The number of keys in a database. As in Redis, one that has expired can count for a moment longer.
+    fn count_keys(&mut self, database: u32) -> u64;
 
-    /// The number of members that [`members`](Self::members) would return.
-    fn count(&mut self, slice: &MemberSlice) -> usize;
+    /// The longest value or member that may be written, in bytes.
+    fn longest_value(&self) -> usize;
 
-    /// Some live keys (see [`ClientApi::list`](super::ClientApi::list)).
-    fn list(&mut self, listing: &Listing) -> KeyPage;
+    /// How many entries were written so far, also by other programs that go to the log together with this one.
+    fn written(&self) -> usize;
+
+    /// A place in a listing that depends on a random number. It is before each key of the database about equally often.
+    fn random_place(&self, database: u32, random: u64) -> Cursor;
+
+    /// Some live keys of a database, or of all (see [`ClientApi::list`](super::ClientApi::list)).
+    fn list(&mut self, database: Option<u32>, listing: &Listing) -> KeyPage;
 
     /// Writes a value, which may say when it expires, or a member. A member of a key that does not live begins a new life
     /// of it, without an expiry. Whoever calls this has checked the type of the key.
     ///
     /// # Errors
-    /// [`ClientError::TooLarge`], [`ClientError::MemoryFull`], and those of the [`Refusal`](super::Refusal) that the key has
-    /// too many members. Nothing was written.
+    /// [`ClientError::TooLarge`], [`ClientError::MemoryFull`], and
+    /// [`Refusal::TooLong`](super::Refusal::TooLong) if the program writes too much. Nothing was written.
     fn set(&mut self, cell: &Key, value: Value) -> Result<(), ClientError>;
 
     /// Removes a key with everything in it, or a member.

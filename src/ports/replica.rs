@@ -183,7 +183,7 @@ pub enum ApplyError {
     NotReady(&'static str),
 }
 
-/// The maximum number of keys, and of bytes in keys, in one [`fetch`](ReplicaApi::fetch).
+/// The maximum number of keys, and of bytes in keys, in one [`fetch`](ReplicaApi::fetch). A single member may be longer.
 pub const MAX_FETCHED: (usize, usize) = (4_096, 256 * 1_024);
 
 /// Entries, or summaries of them, in chunks.

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::domain::{Digest, Member, MemberState, MemoryLimit, NodeId, Timestamp};
 
-use super::{ConnectionStats, DeliveryStats, LogStats, PeerStats, StoreStats};
+use super::{ConnectionStats, DeliveryStats, LogStats, PeerStats};
+use crate::domain::StoreStats;
 
 /// The cluster as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -229,7 +229,8 @@ fn may_name(module: &[String], name: &Name, in_tests: bool) -> bool {
             let krate = krate.as_str();
             match layer {
                 "domain" => {
-                    ["bytes", "thiserror", "triomphe", "wildmatch", "xxhash_rust"].contains(&krate)
+                    ["bytes", "crc", "thiserror", "triomphe", "wildmatch", "xxhash_rust"]
+                        .contains(&krate)
                         || in_tests && krate == "proptest"
                 }
                 // `#[cfg_attr(test, mockall::automock)]` stands above every trait.
@@ -359,6 +360,38 @@ fn crates_in(manifest: &str) -> BTreeSet<String> {
         }
     }
     crates
+}
+
+/// The design names these packages and this top level. None of them may be replaced, however well something else measures.
+#[test]
+fn every_package_and_top_level_entry_of_the_design_is_there_and_used() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let read = |path: &str| {
+        fs::read_to_string(root.join(path)).unwrap_or_else(|_| panic!("{path} is missing"))
+    };
+    let (crates, sources) = (crates_in(&read("Cargo.toml")), sources());
+    let production = sources.iter().filter(|source| !source.for_tests);
+    let used: BTreeSet<_> =
+        production.flat_map(|it| paths(&tokens(it.production()))).flatten().collect();
+    let packages =
+        "tokio async_trait axum tonic prost serde serde_yaml figment clap dashmap tracing mockall";
+    for package in packages.split(' ') {
+        assert!(crates.contains(package), "Cargo.toml lacks {package}");
+        assert!(used.contains(package), "nothing in src uses {package}");
+    }
+    for layer in ["domain", "ports", "adapters", "app"] {
+        assert!(
+            read("src/lib.rs").contains(&format!("mod {layer};"))
+                && !read(&format!("src/{layer}/mod.rs")).is_empty()
+        );
+    }
+    assert!(
+        read("build.rs").contains("proto")
+            && read("proto/lally/v1/peer.proto").contains("service ")
+    );
+    assert!(read("tests/it/main.rs").contains("mod tidy;"));
+    assert!(read("src/app/daemon/run.rs").contains("store: Arc::new(DashStore::new())"));
+    assert!(read("examples/custom_store.rs").lines().count() < 100);
 }
 
 fn sources() -> Vec<Source> {

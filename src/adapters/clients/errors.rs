@@ -114,7 +114,7 @@ impl From<ClientError> for ApiError {
                 Refusal::WrongType => Code::WrongType,
                 Refusal::NotANumber | Refusal::OutOfRange => Code::NotANumber,
                 Refusal::ConditionFailed => Code::ConditionFailed,
-                Refusal::TooManyMembers | Refusal::TooLong => Code::TooLarge,
+                Refusal::TooLong => Code::TooLarge,
             },
         };
         Self::new(code, error.to_string())
@@ -165,7 +165,7 @@ mod tests {
             (Refusal::NotANumber.into(), "not_a_number"),
             (Refusal::OutOfRange.into(), "not_a_number"),
             (Refusal::ConditionFailed.into(), "condition_failed"),
-            (Refusal::TooManyMembers.into(), "too_large"),
+            (Refusal::TooLong.into(), "too_large"),
         ];
         for (error, code) in cases {
             let text = error.to_string();

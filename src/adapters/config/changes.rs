@@ -14,12 +14,13 @@ use super::value_parsers;
 
 /// The keys that take effect when the configuration is reloaded. Timeouts that are not listed belong to the HTTP
 /// server, which is set up only once.
-const LIVE: [&str; 12] = [
+const LIVE: [&str; 13] = [
     "log_level",
     "read_quorum",
     "write_quorum",
     "request_timeout",
     "max_value_bytes",
+    "redis_max_value_bytes",
     "max_body_bytes",
     "max_memory",
     "max_in_flight",

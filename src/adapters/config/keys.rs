@@ -67,7 +67,7 @@ macro_rules! key {
 
 /// Every key, in the order of the help.
 #[rustfmt::skip]
-pub(super) const KEYS: [KeySpec; 54] = [
+pub(super) const KEYS: [KeySpec; 55] = [
     key!("fresh", "fresh", Switch, "BOOL", Some("false"),
         "Start with an empty log; the old one is moved aside, never deleted",
         "true or false"),
@@ -123,8 +123,11 @@ pub(super) const KEYS: [KeySpec; 54] = [
         "Log requests that take longer, and what they waited for; 0ms turns this off",
         "a duration from 0ms to 1h, such as 250ms; 0ms turns it off"),
     key!("max_value_bytes", "max-value-bytes", Number, "SIZE", Some("1MiB"),
-        "Maximum size of a value",
+        "Maximum size of a value that is written over HTTP",
         "a size from 1 to 16MiB: bytes, or a whole number with KiB or MiB"),
+    key!("redis_max_value_bytes", "redis-max-value-bytes", Number, "SIZE", Some("64MiB"),
+        "Maximum size of a value or member that a Redis client writes",
+        "a size from 1 to 64MiB: bytes, or a whole number with KiB or MiB"),
     key!("max_body_bytes", "max-body-bytes", Number, "SIZE", None,
         "Maximum size of an HTTP request body [default: seven times max_value_bytes, at least 2MiB]",
         "a size from 1KiB to 128MiB: bytes, or a whole number with KiB or MiB"),

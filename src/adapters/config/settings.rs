@@ -80,6 +80,8 @@ pub struct Config {
     pub slow_log_threshold: Option<Duration>,
     /// The longest value in bytes, at most 16 MiB.
     pub max_value_bytes: usize,
+    /// The longest value or member of a Redis client, in bytes.
+    pub redis_max_value_bytes: usize,
     /// The longest HTTP body in bytes, at least `max_value_bytes`.
     pub max_body_bytes: usize,
     /// How much memory the data may use, in bytes. At least 1 MiB.
@@ -131,8 +133,7 @@ impl Config {
     /// Reads all settings. The rules between them are checked later.
     pub(super) fn read(figment: &Figment, config_file: Option<PathBuf>) -> Result<Self, Mistake> {
         let from = Reader(figment);
-        let max_value_bytes =
-            from.required("max_value_bytes", |v| size(v, 1, MAX_VALUE_BYTES as u64))?;
+        let max_value_bytes = from.required("max_value_bytes", |v| size(v, 1, 16 * MIB))?;
         let max_body_bytes = from.optional("max_body_bytes", |v| size(v, KIB, MAX_BODY_BYTES))?;
         // An escaped character such as `\u0001` takes six bytes. The seventh is for the rest of the body.
         let default_body_bytes = MIN_DEFAULT_BODY_BYTES.max(7 * max_value_bytes);
@@ -164,6 +165,8 @@ impl Config {
                 .required("slow_log_threshold", |v| duration(v, 0, 3_600_000))
                 .map(|threshold| Some(threshold).filter(|threshold| !threshold.is_zero()))?,
             max_value_bytes,
+            redis_max_value_bytes: from
+                .required("redis_max_value_bytes", |v| size(v, 1, MAX_VALUE_BYTES as u64))?,
             max_body_bytes: max_body_bytes.unwrap_or(default_body_bytes),
             max_memory,
             max_clock_drift: from.required("max_clock_drift", |v| duration(v, 1, 3_600_000))?,

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::domain::{
     Bucket, BucketSet, ClockReading, DigestLevel, Entry, Group, Key, KeyedEntry, MAX_VALUE_BYTES,
-    Member, NodeId, Part, Phase, Summary, Timestamp, TraceContext, Value, Version,
+    Member, NodeId, Part, Partition, Phase, Summary, Timestamp, TraceContext, Value, Version,
 };
 use crate::ports::{
     Announcement, Certification, EntryChunk, MAX_FETCHED, PeerError, ProtocolRange, WriteReply,
@@ -186,13 +186,14 @@ pub(super) fn summaries_from_wire(
 }
 
 pub(super) fn keys_to_wire(keys: &[Key]) -> wire::FetchRequest {
-    wire::FetchRequest { keys: keys.iter().map(stored).collect() }
+    wire::FetchRequest { keys: keys.iter().map(stored).collect(), fragment: None }
 }
 
 pub(super) fn keys_from_wire(request: &wire::FetchRequest) -> Result<Vec<Key>, Malformed> {
     let (count, bytes) = MAX_FETCHED;
     let asked_bytes: usize = request.keys.iter().map(Bytes::len).sum();
-    if request.keys.len() > count || asked_bytes > bytes {
+    // A single member may be longer.
+    if request.keys.len() > count || (asked_bytes > bytes && request.keys.len() > 1) {
         return Err(Malformed(format!(
             "a fetch request with {} keys is too large",
             request.keys.len()
@@ -216,15 +217,29 @@ pub(super) fn buckets_from_wire(bitmap: &[u8]) -> Result<BucketSet, Malformed> {
     })
 }
 
-pub(super) fn level_to_wire(level: &DigestLevel) -> Bytes {
+pub(super) fn level_to_wire(level: &DigestLevel) -> wire::LevelDigestsRequest {
+    let mut request = wire::LevelDigestsRequest::default();
     match level {
-        DigestLevel::Groups => Bytes::new(),
-        DigestLevel::BucketsOf(groups) => groups.iter().map(|group| group.number()).collect(),
+        DigestLevel::Groups => {}
+        DigestLevel::BucketsOf(groups) => {
+            request.buckets_of = groups.iter().map(|group| group.number()).collect();
+        }
+        DigestLevel::SlicesOf(partition) => {
+            request.slices_of = u32::try_from(partition.index()).ok();
+        }
     }
+    request
 }
 
 /// Each group must appear at most once and in order, which limits the size of the response.
-pub(super) fn level_from_wire(groups: &[u8]) -> Result<DigestLevel, Malformed> {
+pub(super) fn level_from_wire(
+    request: &wire::LevelDigestsRequest,
+) -> Result<DigestLevel, Malformed> {
+    if let Some(number) = request.slices_of {
+        let level = Partition::new(number).map(DigestLevel::SlicesOf);
+        return level.ok_or_else(|| Malformed(format!("there is no partition {number}")));
+    }
+    let groups = &request.buckets_of;
     if groups.is_empty() {
         return Ok(DigestLevel::Groups);
     }
@@ -411,10 +426,9 @@ mod tests {
             kind: 0,
             until: None,
         };
-        let no_key = wire::Entry { key: Bytes::new(), ..entry.clone() };
-        let long_key = wire::Entry { key: vec![b'k'; 1_025].into(), ..entry.clone() };
+        let long_key = wire::Entry { key: vec![b'k'; 70_000].into(), ..entry.clone() };
         let no_utf8 = wire::Entry { value: Some(vec![0xff].into()), ..entry };
-        for entry in [no_key, long_key, no_utf8] {
+        for entry in [long_key, no_utf8] {
             assert!(keyed_from_wire(&entry).is_err());
         }
         assert!(announcement_from_wire(wire::Announcement::default()).is_err());
@@ -423,8 +437,19 @@ mod tests {
         assert!(digests_from_wire(vec![0; 511], &level).is_err());
         assert!(digests_from_wire(vec![0; 512], &level).is_ok());
         assert_eq!(level_from_wire(&level_to_wire(&level)).ok(), Some(level));
-        assert_eq!(level_from_wire(&[]).ok(), Some(DigestLevel::Groups));
-        assert!(level_from_wire(&[3, 3]).is_err() && level_from_wire(&[4, 3]).is_err());
+        let read = |groups: &[u8], slices_of| {
+            level_from_wire(&wire::LevelDigestsRequest {
+                buckets_of: groups.to_vec().into(),
+                slices_of,
+            })
+            .ok()
+        };
+        assert_eq!(read(&[], None), Some(DigestLevel::Groups));
+        assert_eq!(read(&[], Some(0)), Partition::new(0).map(DigestLevel::SlicesOf));
+        assert_eq!(
+            [read(&[3, 3], None), read(&[4, 3], None), read(&[], Some(4_096))],
+            [None, None, None]
+        );
         let chunk = wire::Chunk { complete_through: Some(65_536), ..wire::Chunk::default() };
         assert!(chunk_from_wire(&chunk).is_err());
     }
@@ -445,13 +470,15 @@ mod tests {
 
     #[test]
     fn a_fetch_is_bounded_by_keys_and_by_their_bytes() {
-        let request =
-            |count, bytes| wire::FetchRequest { keys: vec![vec![b'k'; bytes].into(); count] };
+        let request = |count, bytes| wire::FetchRequest {
+            keys: vec![vec![b'k'; bytes].into(); count],
+            fragment: None,
+        };
         for (count, bytes) in [(1, 1), (4_096, 64), (256, 1_024)] {
             let keys = keys_from_wire(&request(count, bytes)).unwrap();
             assert_eq!(keys_to_wire(&keys), request(count, bytes));
         }
-        for (count, bytes) in [(4_097, 1), (257, 1_024), (1, 0), (1, 1_025)] {
+        for (count, bytes) in [(4_097, 1), (257, 1_024), (1, 70_000)] {
             assert!(keys_from_wire(&request(count, bytes)).is_err(), "{count} of {bytes}");
         }
     }

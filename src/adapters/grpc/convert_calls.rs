@@ -326,7 +326,7 @@ mod tests {
         let write = wire::call::Action::Write(wire::ConditionalWrite::default());
         for (key, action) in [
             (key.clone(), None),
-            (bytes::Bytes::new(), increment),
+            (vec![b'k'; 70_000].into(), increment),
             (key.clone(), Some(expire)),
             (key, Some(write)),
         ] {

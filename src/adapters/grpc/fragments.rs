@@ -7,7 +7,9 @@
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 
-use super::wire::{Chunk, Entry, Fragment, ReplyBatch, RequestBatch, SummaryChunk};
+use crate::ports::HomeCall;
+
+use super::wire::{Chunk, Entry, FetchRequest, Fragment, ReplyBatch, RequestBatch, SummaryChunk};
 
 /// Maximum size of a message on the wire, in bytes. Set on both ends of every call.
 pub(super) const MAX_MESSAGE_BYTES: usize = 1 << 20;
@@ -18,8 +20,8 @@ pub(super) const BATCH_BYTES: usize = 512 * 1_024;
 /// Parts of bulk transfers are small, so that the receiver sees progress even over a slow link.
 const BULK_PART_BYTES: usize = 64 * 1_024;
 
-/// Maximum size of a message before it is cut: the largest value that can be configured, and its framing.
-const MAX_WHOLE_BYTES: usize = 17 << 20;
+/// Maximum size of a message before it is cut: the longest call, and what may be in a batch before it.
+const MAX_WHOLE_BYTES: usize = HomeCall::MAX_BYTES + MAX_MESSAGE_BYTES;
 
 /// A message that can be sent in parts.
 pub(super) trait Fragmented: Message + Default {
@@ -51,6 +53,7 @@ macro_rules! fragmented {
 
 fragmented!(RequestBatch, BATCH_BYTES);
 fragmented!(ReplyBatch, BATCH_BYTES);
+fragmented!(FetchRequest, BATCH_BYTES);
 fragmented!(Chunk, BULK_PART_BYTES);
 fragmented!(SummaryChunk, BULK_PART_BYTES);
 

@@ -34,14 +34,12 @@ use super::convert::{
 use super::convert_calls::{answer_from_wire, call_to_wire};
 use super::convert_reads::{copy_from_wire, target_to_wire};
 use super::dial::{Dial, client};
-use super::fragments::pack;
+use super::fragments::{pack, split};
 use super::gossip::{GOSSIP_QUEUE, send_gossip};
 use super::handshake::{Handshake, error};
 use super::links::Links;
 use super::options::GrpcOptions;
-use super::wire::{
-    DigestReply, DigestRequest, GossipPacket, LevelDigestsRequest, PullRequest, request,
-};
+use super::wire::{DigestReply, DigestRequest, GossipPacket, PullRequest, request};
 
 /// The timeout for the beginning of a pull.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -288,7 +286,7 @@ impl PeerTransport for GrpcPeers {
         }
         let _call = self.begin()?;
         let mut client = client(self.place(&peer.addr)?.bulk);
-        let request = LevelDigestsRequest { buckets_of: level_to_wire(&level) };
+        let request = level_to_wire(&level);
         let request = self.handshake.request(request, Some(peer.id));
         let reply = self.within(&peer.addr, timeout, client.level_digests(request)).await?;
         Ok(digests_from_wire(reply.digests, &level)?)
@@ -323,7 +321,8 @@ impl PeerTransport for GrpcPeers {
     async fn fetch(&self, peer: &Peer, keys: Vec<Key>) -> Result<Box<dyn EntryStream>, PeerError> {
         let _call = self.begin()?;
         let mut client = client(self.place(&peer.addr)?.bulk);
-        let request = self.handshake.request(keys_to_wire(&keys), Some(peer.id));
+        let request =
+            self.handshake.request(tokio_stream::iter(split(keys_to_wire(&keys))), Some(peer.id));
         let messages = self.within(&peer.addr, PULL_TIMEOUT, client.fetch(request)).await?;
         Ok(Box::new(ChunkStream::entries(messages)))
     }

@@ -15,6 +15,7 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::domain::DigestLevel;
 use crate::domain::NodeId;
 use crate::ports::{
     ApplyError, ConnectionStats, EntryChunk, EntryStream, Holdings, LogError, Origin, ReplicaApi,
@@ -266,8 +267,15 @@ impl Peer for Service {
         request: Request<LevelDigestsRequest>,
     ) -> Result<Response<LevelDigestsReply>, Status> {
         self.handshake.check(request.metadata())?;
-        let level = level_from_wire(&request.into_inner().buckets_of)?;
-        Ok(Response::new(LevelDigestsReply { digests: self.replica.level_digests(&level) }))
+        let level = level_from_wire(request.get_ref())?;
+        let digests = if matches!(level, DigestLevel::SlicesOf(_)) {
+            let replica = Arc::clone(&self.replica);
+            let scan = tokio::task::spawn_blocking(move || replica.level_digests(&level));
+            scan.await.map_err(|error| Status::internal(error.to_string()))?
+        } else {
+            self.replica.level_digests(&level)
+        };
+        Ok(Response::new(LevelDigestsReply { digests }))
     }
 
     type PullStream = ReceiverStream<Result<Chunk, Status>>;
@@ -299,10 +307,19 @@ impl Peer for Service {
 
     async fn fetch(
         &self,
-        request: Request<FetchRequest>,
+        request: Request<Streaming<FetchRequest>>,
     ) -> Result<Response<Self::FetchStream>, Status> {
         self.handshake.check(request.metadata())?;
-        let entries = self.replica.fetch(keys_from_wire(&request.into_inner())?);
+        let (mut parts, mut reassembly) = (request.into_inner(), Reassembly::default());
+        let request = loop {
+            let part = parts.next().await;
+            let part =
+                part.ok_or_else(|| Status::invalid_argument("a message was cut short"))??;
+            if let Some(whole) = reassembly.accept(part).map_err(Status::invalid_argument)? {
+                break whole;
+            }
+        };
+        let entries = self.replica.fetch(keys_from_wire(&request)?);
         Ok(self.streamed(std::future::ready(entries), chunk_to_wire))
     }
 

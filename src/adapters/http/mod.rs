@@ -16,7 +16,7 @@ mod client;
 mod console;
 mod json;
 mod metrics;
-mod request;
+pub(crate) mod request;
 mod server;
 pub use crate::adapters::clients::options::{ClientOptions, LiveOptions};
 pub use crate::adapters::clients::shutdown::Shutdown;

@@ -9,7 +9,6 @@ mod detector;
 mod log;
 mod metadata;
 mod quarantine;
-mod store;
 mod transport;
 
 pub use clock::ManualClock;
@@ -17,5 +16,4 @@ pub use detector::TrustingDetector;
 pub use log::MemoryLog;
 pub use metadata::MemoryMetadata;
 pub use quarantine::MemoryQuarantine;
-pub use store::MemoryStore;
 pub use transport::MemoryNetwork;

@@ -10,6 +10,7 @@ use hyper::{Method, Request, StatusCode};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::adapters::http::request::limits::REDIS_LIMITS;
 use crate::adapters::http::{Answered, HttpClient, Remote};
 use crate::app::daemon::errors::RunError;
 
@@ -25,8 +26,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The pause after each node has been tried once.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A response to a batch of operations has at most 8 MiB and one more value of 16 MiB, with every character escaped.
-const MAX_ANSWER_BYTES: usize = 128 << 20;
+/// A response to a batch of operations has at most 8 MiB and one more value of 64 MiB, with every character escaped.
+const MAX_ANSWER_BYTES: usize = 1 << 30;
 
 pub(crate) struct Session {
     nodes: Vec<Remote>,
@@ -99,6 +100,7 @@ impl Session {
             .uri(path)
             .header(HOST, node.addr())
             .header(CONTENT_TYPE, "application/json")
+            .header(REDIS_LIMITS.0, REDIS_LIMITS.1)
             .body(Full::new(body))
             .map_err(io::Error::other)?;
         let answering = async {

@@ -95,7 +95,8 @@ impl ClockCorrector {
         let latest = now.plus_nanos(self.max_drift_ns);
         let mut last_right = if horizon <= now { horizon } else { Timestamp::ZERO };
         let mut wrong = Vec::new();
-        let keys = self.scans.keys_in(self.replica.store(), BucketSet::all()).await;
+        let keys: Vec<_> =
+            self.scans.keys_in(self.replica.store(), BucketSet::all()).await.collect();
         for chunk in keys.chunks(CHUNK_ENTRIES) {
             for key in chunk {
                 wrong.extend(key.share().map(|share| share.begun).filter(|begun| *begun > latest));
@@ -158,7 +159,8 @@ impl ClockCorrector {
             self.replica.uncertify().await?;
         }
         let latest = now.plus_nanos(self.max_drift_ns);
-        let mut keys = self.scans.keys_in(self.replica.store(), BucketSet::all()).await;
+        let mut keys: Vec<_> =
+            self.scans.keys_in(self.replica.store(), BucketSet::all()).await.collect();
         // A key covers its parts, and a member its shares. So they are corrected in this order.
         keys.sort_by_cached_key(|key| (key.is_part(), key.share().is_some()));
         // All are found before any is changed. Afterwards, nobody could tell corrected timestamps from those that stay.

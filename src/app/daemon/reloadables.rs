@@ -41,6 +41,7 @@ pub(crate) fn request_limits(config: &Config) -> RequestLimits {
         write_quorum: config.write_quorum,
         request_timeout: config.request_timeout,
         max_value_bytes: config.max_value_bytes,
+        redis_max_value_bytes: config.redis_max_value_bytes,
         max_memory: config.max_memory.map_or(MemoryLimit::NONE, MemoryLimit::bytes),
     }
 }

@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::adapters::clock::SystemClock;
 use crate::adapters::config::{Config, ConfigInputs, Settings};
+use crate::adapters::dash_store::DashStore;
 use crate::adapters::grpc;
 use crate::adapters::grpc::{Dial, GrpcOptions, GrpcPeers, ServerOptions};
 use crate::adapters::http;
@@ -22,7 +23,6 @@ use crate::adapters::resp;
 use crate::adapters::resp::RedisPrograms;
 use crate::adapters::swim;
 use crate::adapters::systemd::{Milestone, ServiceManager};
-use crate::adapters::table_store::TableStore;
 use crate::app::{Node, NodeParts, NodeSettings};
 
 use super::addresses::Addresses;
@@ -214,7 +214,7 @@ impl Running {
             Arc::clone(&transport) as _,
         );
         let parts = NodeParts {
-            store: Arc::new(TableStore::new()),
+            store: Arc::new(DashStore::new()),
             log: Arc::clone(&storage.log) as _,
             transport,
             detector,
@@ -384,6 +384,7 @@ fn settings(config: &Config, addresses: &Addresses, random_seed: u64) -> NodeSet
         write_quorum: limits.write_quorum,
         request_timeout: limits.request_timeout,
         max_value_bytes: limits.max_value_bytes,
+        redis_max_value_bytes: limits.redis_max_value_bytes,
         peer_timeout: config.limits.peer_timeout,
         max_hint_bytes: config.limits.max_hints,
         slow_log_threshold: config.slow_log_threshold,

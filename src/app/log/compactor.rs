@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use crate::app::replica::keyspace::Keyspace;
 use crate::app::replica::replica::Replica;
-use crate::domain::{BucketSet, Key, KeyedEntry};
-use crate::ports::{
-    ClientError, Compacted, LogError, OpLog, SnapshotEntries, SnapshotSource, Store,
-};
+use crate::domain::{BucketSet, Key, KeyList, KeyedEntry};
+use crate::ports::{ClientError, Compacted, LogError, OpLog, SnapshotEntries, SnapshotSource};
 
 /// How often the length of the log is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -23,8 +22,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// How long logged changes may take to reach the store.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The number of entries passed to the log at a time.
+/// How much is passed to the log at a time.
 const CHUNK_ENTRIES: usize = 256;
+const CHUNK_BYTES: usize = 1 << 20;
 
 pub(crate) struct Compactor {
     pub(crate) replica: Arc<Replica>,
@@ -89,20 +89,29 @@ impl SnapshotSource for StoreSnapshot {
 }
 
 struct Entries {
-    store: Arc<dyn Store>,
+    store: Arc<Keyspace>,
     /// The keys that are left, once all keys have been scanned.
-    left: Option<std::vec::IntoIter<Key>>,
+    left: Option<KeyList>,
 }
 
 impl SnapshotEntries for Entries {
     fn next(&mut self) -> Option<Vec<KeyedEntry>> {
         let store = &self.store;
-        let left = self.left.get_or_insert_with(|| store.keys_in(&BucketSet::all()).into_iter());
+        let left = self.left.get_or_insert_with(|| store.keys_in(&BucketSet::all()));
         if left.len() == 0 {
             return None;
         }
         // A key that is gone by now was expunged. The log says so after the snapshot.
         let entries = |key: Key| store.read(&key).into_keyed(&key).collect::<Vec<_>>();
-        Some(left.take(CHUNK_ENTRIES).flat_map(entries).collect())
+        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        while chunk.len() < CHUNK_ENTRIES
+            && bytes < CHUNK_BYTES
+            && let Some(key) = left.next()
+        {
+            let entries = entries(key);
+            bytes += entries.iter().map(KeyedEntry::payload_bytes).sum::<usize>();
+            chunk.extend(entries);
+        }
+        Some(chunk)
     }
 }

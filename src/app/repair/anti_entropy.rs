@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -19,11 +20,12 @@ use tokio::time::Instant;
 use crate::app::membership::members::Members;
 use crate::app::runtime::settings::transfer_timeout;
 use crate::domain::{
-    BucketSet, DigestLevel, Evidence, Liveness, MatchingComparison, NodeId, Phase, Timestamp,
+    Bucket, BucketSet, DigestLevel, Evidence, Liveness, MatchingComparison, NodeId, Partition,
+    Phase, Timestamp,
 };
 use crate::ports::{Clock, ComparisonStats, LogError, NotCertified, Peer, PeerError};
 
-use super::exchange::{Exchange, ExchangeContext, ExchangeResult};
+use super::exchange::{Exchange, ExchangeContext, ExchangeResult, FIRST_CHUNK_TIMEOUT};
 
 /// The time between the two looks. A write takes less time to reach a peer that is up.
 const RECHECK_DELAY: Duration = Duration::from_millis(100);
@@ -288,8 +290,10 @@ impl AntiEntropy {
     }
 
     async fn level_digests(&self, peer: &Peer, level: DigestLevel) -> Result<Vec<u64>, PeerError> {
+        let is_scan = matches!(level, DigestLevel::SlicesOf(_));
         let timeout =
-            transfer_timeout(level.len() * size_of::<u64>(), self.exchange_context.peer_timeout);
+            if is_scan { FIRST_CHUNK_TIMEOUT } else { self.exchange_context.peer_timeout };
+        let timeout = transfer_timeout(level.len() * size_of::<u64>(), timeout);
         self.exchange_context.transport.level_digests(peer, level, timeout).await
     }
 
@@ -297,12 +301,29 @@ impl AntiEntropy {
     async fn exchange(
         &self,
         peer: &Peer,
-        buckets: BucketSet,
+        mut buckets: BucketSet,
         peer_horizon: Option<Timestamp>,
     ) -> Result<ExchangeResult, PeerError> {
         self.exchange_context.count(|counts| counts.differing_buckets += buckets.len() as u64);
         let store = self.exchange_context.replica.store();
-        let own_keys = self.exchange_context.scans.keys_in(store, buckets.clone()).await;
+        let large = Partition::all()
+            .filter(|it| buckets.has_any(&Bucket::all_of(*it)) && store.is_large(*it));
+        // The request for the summaries must stay short.
+        for partition in large.take(1_024).collect::<Vec<_>>() {
+            let level = DigestLevel::SlicesOf(partition);
+            let theirs = self.level_digests(peer, level.clone());
+            let ours =
+                self.exchange_context.scans.run(store, move |store| store.level_digests(&level));
+            let (ours, theirs) = join(ours, theirs).await;
+            buckets.keep_differing_slices(partition, &ours, &theirs?);
+        }
+        let wanted = buckets.clone();
+        let own_keys = self.exchange_context.scans.run(store, move |store| {
+            let keys = store.keys_in(&wanted);
+            let buckets = keys.clone().map(|key| Bucket::of(&key)).collect();
+            (keys, buckets)
+        });
+        let own_keys = own_keys.await;
         let theirs = self.members.peer_states().horizon_of(peer.id);
         let is_certified = theirs > Timestamp::ZERO && theirs >= self.members.horizon();
         Exchange::new(&self.exchange_context, peer, own_keys, peer_horizon, is_certified)

@@ -2,7 +2,7 @@
 //!
 //! A bug or a flipped bit can make a digest wrong. Nodes that hold the same data would then compare and
 //! search a bucket again and again. So the digests are computed again and repaired, one part
-//! ([`Recount::PARTS`]) every two minutes, and all of them in about an hour. A part costs a scan of its
+//! ([`PARTS`]) every two minutes, and all of them in about an hour. A part costs a scan of its
 //! keys on a separate thread, while requests continue. If a scan takes long, the pauses are longer, so that scans
 //! never use more than a hundredth of one core.
 
@@ -12,9 +12,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::app::replica::keyspace::Keyspace;
 use crate::app::runtime::store_scans::StoreScans;
-use crate::domain::Recount;
-use crate::ports::Store;
+use crate::domain::{PARTITIONS, Partition};
+
+/// The partitions are checked in so many parts, one after the other.
+const PARTS: usize = 32;
 
 /// The minimum pause between two parts.
 const PAUSE_MIN: Duration = Duration::from_secs(120);
@@ -23,13 +26,13 @@ const PAUSE_MIN: Duration = Duration::from_secs(120);
 const PAUSE_FACTOR: u32 = 100;
 
 pub(crate) struct DigestChecker {
-    store: Arc<dyn Store>,
+    store: Arc<Keyspace>,
     scans: StoreScans,
     drifted: AtomicU64,
 }
 
 impl DigestChecker {
-    pub(crate) const fn new(store: Arc<dyn Store>, scans: StoreScans) -> Self {
+    pub(crate) const fn new(store: Arc<Keyspace>, scans: StoreScans) -> Self {
         Self { store, scans, drifted: AtomicU64::new(0) }
     }
 
@@ -40,7 +43,7 @@ impl DigestChecker {
 
     pub(crate) async fn run(&self) {
         let mut pause = PAUSE_MIN;
-        for part in (0..Recount::PARTS).cycle() {
+        for part in (0..PARTS).cycle() {
             tokio::time::sleep(pause).await;
             let began = Instant::now();
             self.verify(part).await;
@@ -48,8 +51,9 @@ impl DigestChecker {
         }
     }
 
-    async fn verify(&self, part: u16) {
-        let buckets = self.scans.recount(&self.store, Recount::part(part)).await;
+    async fn verify(&self, part: usize) {
+        let partitions = Partition::all().filter(move |it| it.index() * PARTS / PARTITIONS == part);
+        let buckets = self.scans.run(&self.store, |store| store.recount(partitions)).await;
         if buckets > 0 {
             self.drifted.fetch_add(buckets, Ordering::Relaxed);
             tracing::warn!(buckets, part, "digests did not match the data; repaired");
@@ -59,30 +63,22 @@ impl DigestChecker {
 
 #[cfg(test)]
 mod tests {
-    use parking_lot::Mutex;
-
     use super::*;
-    use crate::domain::BucketSet;
-    use crate::ports::MockStore;
+    use crate::adapters::dash_store::DashStore;
+    use crate::domain::{Bucket, Digest};
 
     #[tokio::test(start_paused = true)]
-    async fn every_part_has_its_turn_within_the_hour_and_what_had_drifted_is_counted() {
-        let walks: Arc<Mutex<Vec<(Duration, BucketSet)>>> = Arc::default();
-        let (mut store, seen, started) = (MockStore::new(), Arc::clone(&walks), Instant::now());
-        store.expect_recount().returning(move |buckets| {
-            let mut seen = seen.lock();
-            seen.push((started.elapsed(), buckets.clone()));
-            u64::from(seen.len() == 3) * 2
-        });
-        let digest_checker = DigestChecker::new(Arc::new(store), StoreScans::InPlace);
-        let hours = Duration::from_secs(2 * 32 * 120 + 1);
-        assert!(tokio::time::timeout(hours, digest_checker.run()).await.is_err());
-        let walks = walks.lock();
-        assert_eq!(walks.len(), 64);
-        for (turn, (at, buckets)) in (0..).zip(walks.iter()) {
-            assert_eq!(*at, PAUSE_MIN * (turn + 1));
-            assert_eq!(*buckets, Recount::part(u16::try_from(turn % 32).unwrap()));
+    async fn every_part_has_its_turn_within_about_an_hour_and_what_had_drifted_is_counted() {
+        let store = Arc::new(Keyspace::new(Arc::new(DashStore::new())));
+        for bucket in [0, 2_047, 2_048, u16::MAX] {
+            store.damage(Bucket::new(bucket), u64::from(bucket) + 1);
         }
-        assert_eq!(digest_checker.drifted(), 2);
+        let checker = DigestChecker::new(Arc::clone(&store), StoreScans::InPlace);
+        for (parts, drifted) in [(1, 2), (31, 3), (32, 4)] {
+            let time = PAUSE_MIN * parts + Duration::from_secs(1);
+            assert!(tokio::time::timeout(time, checker.run()).await.is_err());
+            assert_eq!(checker.drifted(), drifted);
+        }
+        assert_eq!(store.digest(), Digest::default());
     }
 }

@@ -17,7 +17,9 @@ use parking_lot::Mutex;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::settings::transfer_timeout;
 use crate::app::runtime::store_scans::StoreScans;
-use crate::domain::{Bucket, BucketSet, Key, KeyedEntry, Part, Summary, SyncAction, Timestamp};
+use crate::domain::{
+    Bucket, BucketSet, Key, KeyList, KeyedEntry, Part, Summary, SyncAction, Timestamp,
+};
 use crate::ports::{
     ApplyError, ComparisonStats, EntryChunk, EntryStream, LogError, MAX_FETCHED, Origin, Peer,
     PeerError, PeerTransport,
@@ -30,7 +32,7 @@ const PUSH_BYTES: usize = 256 * 1_024;
 const PUSH_ENTRIES: usize = 4_096;
 
 /// How long a peer may take to begin a stream. It scans all its keys first.
-const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What an exchange works with: this node's data, and the connections to the peers.
 pub(crate) struct ExchangeContext {
@@ -73,7 +75,7 @@ pub(crate) struct Exchange<'a> {
     /// The buckets in which this node holds anything.
     own_buckets: BucketSet,
     /// This node's keys in these buckets, in order, as far as they have not been handled yet.
-    own_keys: std::iter::Peekable<std::vec::IntoIter<Key>>,
+    own_keys: std::iter::Peekable<KeyList>,
     /// Entries that the peer holds, in buckets that are not complete yet.
     theirs: HashSet<(Key, Part)>,
     /// The horizon up to which entries that the peer does not hold belong to removed keys.
@@ -91,15 +93,15 @@ impl<'a> Exchange<'a> {
     pub(crate) fn new(
         from: &'a ExchangeContext,
         peer: &'a Peer,
-        own_keys: Vec<Key>,
+        (own_keys, own_buckets): (KeyList, BucketSet),
         peer_horizon: Option<Timestamp>,
         is_peer_certified: bool,
     ) -> Self {
         Self {
             from,
             peer,
-            own_buckets: own_keys.iter().map(Bucket::of).collect(),
-            own_keys: own_keys.into_iter().peekable(),
+            own_buckets,
+            own_keys: own_keys.peekable(),
             theirs: HashSet::new(),
             peer_horizon,
             is_peer_certified,
@@ -114,7 +116,7 @@ impl<'a> Exchange<'a> {
     /// Fetches what the peer holds newer in these buckets, and sends it what it lacks. `own_keys` must be the
     /// keys in these buckets.
     pub(crate) async fn run(mut self, buckets: &BucketSet) -> Result<ExchangeResult, PeerError> {
-        let held = std::mem::replace(&mut self.own_buckets, BucketSet::none());
+        let held = buckets.intersection(&self.own_buckets);
         let bare = buckets.difference(&held);
         if !bare.is_empty() {
             self.pull_buckets(bare).await?;
@@ -431,8 +433,15 @@ mod tests {
         own_keys.sort_by_key(Bucket::of);
         let buckets: BucketSet = own_keys.iter().map(Bucket::of).collect();
         let peer_horizon = peer_horizon.map(Timestamp::from_nanos);
-        let moved =
-            Exchange::new(&sides, &peer, own_keys, peer_horizon, false).run(&buckets).await?;
+        let moved = Exchange::new(
+            &sides,
+            &peer,
+            (own_keys.into_iter().collect(), buckets.clone()),
+            peer_horizon,
+            false,
+        )
+        .run(&buckets)
+        .await?;
         let counts = *sides.counts.lock();
         Ok((moved, counts))
     }

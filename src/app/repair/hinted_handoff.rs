@@ -19,9 +19,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::app::membership::members::Members;
+use crate::app::replica::keyspace::Keyspace;
 use crate::app::runtime::settings::transfer_timeout;
 use crate::domain::{HintQueue, Key, Liveness, NodeId, Phase};
-use crate::ports::{Peer, PeerError, PeerTransport, Store};
+use crate::ports::{Peer, PeerError, PeerTransport};
 
 use super::anti_entropy::AntiEntropy;
 
@@ -46,7 +47,7 @@ pub(crate) struct HandoffLimits {
 pub(crate) struct HintedHandoff {
     members: Arc<Members>,
     transport: Arc<dyn PeerTransport>,
-    store: Arc<dyn Store>,
+    store: Arc<Keyspace>,
     anti_entropy: Arc<AntiEntropy>,
     limits: HandoffLimits,
     queues: Mutex<BTreeMap<NodeId, HintQueue>>,
@@ -58,7 +59,7 @@ impl HintedHandoff {
     pub(crate) fn new(
         members: Arc<Members>,
         transport: Arc<dyn PeerTransport>,
-        store: Arc<dyn Store>,
+        store: Arc<Keyspace>,
         anti_entropy: Arc<AntiEntropy>,
         limits: HandoffLimits,
     ) -> Self {

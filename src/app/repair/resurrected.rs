@@ -42,7 +42,7 @@ impl ResurrectedEntries {
             let held = self.replica.view(&ghost.key.clone().into());
             let entry =
                 if ghost.key.is_part() { held.parts.get(&ghost.key) } else { held.live(|| now) };
-            let lives = held.life().includes(ghost.effective_time(), || now);
+            let lives = held.life().includes(ghost.effective_time(), now);
             ghost.entry.part() == Part::Own && entry == Some(&ghost.entry) && lives
         };
         let live: Vec<KeyedEntry> = resurrected.iter().filter(is_live).cloned().collect();

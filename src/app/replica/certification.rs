@@ -82,7 +82,8 @@ impl Replica {
     pub(crate) async fn drop_tombstones(&self) {
         let through = self.horizon();
         if through > Timestamp::ZERO {
-            self.fence.note_dropped(self.scans.forget(&self.store, through).await);
+            self.fence
+                .note_dropped(self.scans.run(&self.store, move |it| it.forget(through)).await);
         }
     }
 }

@@ -6,6 +6,7 @@ pub(crate) mod certification;
 pub(crate) mod expiry;
 pub(crate) mod fence;
 pub(crate) mod in_flight;
+pub(crate) mod keyspace;
 pub(crate) mod missed_entries;
 pub(crate) mod replay;
 pub(crate) mod replica;

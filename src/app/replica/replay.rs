@@ -7,17 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::app::hooks::chain::Resumption;
-use crate::domain::{KeyChange, KeyedEntry, NodeId, Timestamp};
-use crate::ports::{LogRecord, Merged, ReplayVisitor, Store};
+use crate::domain::{KeyChange, KeyedEntry, Merged, NodeId, Timestamp};
+use crate::ports::{LogRecord, ReplayVisitor};
 
-use super::expiry::Expiries;
 use super::fence::Horizon;
+use super::keyspace::Keyspace;
 
 #[derive(Clone)]
 pub(crate) struct LogReplay {
-    store: Arc<dyn Store>,
+    store: Arc<Keyspace>,
     horizon: Arc<Horizon>,
-    expiries: Arc<Expiries>,
+    /// The horizon at this place in the log. Other threads may be further.
+    logged_horizon: Timestamp,
     found: Arc<Found>,
     /// Hooks that want to know what this node has stamped.
     resumption: Option<(NodeId, Resumption)>,
@@ -43,12 +44,14 @@ impl Found {
 }
 
 impl LogReplay {
-    pub(crate) fn new(
-        store: Arc<dyn Store>,
-        horizon: Arc<Horizon>,
-        expiries: Arc<Expiries>,
-    ) -> Self {
-        Self { store, horizon, expiries, found: Arc::default(), resumption: None }
+    pub(crate) fn new(store: Arc<Keyspace>, horizon: Arc<Horizon>) -> Self {
+        Self {
+            store,
+            horizon,
+            logged_horizon: Timestamp::ZERO,
+            found: Arc::default(),
+            resumption: None,
+        }
     }
 
     /// Also tells hooks what this node has stamped.
@@ -56,21 +59,16 @@ impl LogReplay {
         Self { resumption: resumption.map(|resumption| (me, resumption)), ..self }
     }
 
-    fn merge(&self, write: KeyedEntry) {
+    fn merge(&self, write: &KeyedEntry) {
         let version = write.entry.version;
         let told = self.resumption.as_ref().filter(|(me, resumption)| {
             let is_mine = version.node == *me && !write.entry.is_freed();
             is_mine && resumption.includes(version.timestamp)
         });
-        let copy = told.is_some().then(|| write.clone());
-        let (key, expires) = (write.key.clone(), write.entry.until().is_some());
-        let Merged::Applied { previous } = self.store.merge(write) else { return };
-        if expires || previous.lifetime.is_some() {
-            // Nothing has expired as far as is known. The clock is only right later.
-            self.expiries.note(&key, &previous, &self.store, Timestamp::ZERO);
-        }
-        if let (Some((_, resumption)), Some(write)) = (told, copy) {
-            resumption.tell(&write);
+        let mut merged = Merged::Unchanged;
+        self.store.edit(&write.key, |editor| merged = editor.replay(write, self.logged_horizon));
+        if let (Merged::Applied { .. }, Some((_, resumption))) = (merged, told) {
+            resumption.tell(write);
         }
     }
 
@@ -86,7 +84,7 @@ impl ReplayVisitor for LogReplay {
             LogRecord::Write(write) => {
                 let stamp = write.entry.version.timestamp.as_nanos();
                 self.found.write.fetch_max(stamp, Ordering::Relaxed);
-                self.merge(write);
+                self.merge(&write);
             }
             LogRecord::ClockBound(Timestamp::ZERO) => {
                 self.found.clock_bound.store(0, Ordering::Relaxed);
@@ -98,16 +96,18 @@ impl ReplayVisitor for LogReplay {
                 // What was dropped must not come back: others may have the key by now.
                 self.store.forget(self.horizon.get());
                 self.horizon.reset();
+                self.logged_horizon = Timestamp::ZERO;
             }
-            LogRecord::Horizon(reached) => self.horizon.raise(reached),
+            LogRecord::Horizon(reached) => {
+                self.horizon.raise(reached);
+                self.logged_horizon = self.logged_horizon.max(reached);
+            }
             // In order: what follows for this key may be older, and counts.
             LogRecord::Expunged { key, version } => {
                 self.store.change(&key, &KeyChange::Expunge(version));
             }
             LogRecord::Restamped { key, version, timestamp } => {
-                let previous = self.store.read(&key);
                 self.store.change(&key, &KeyChange::Restamp(version, timestamp));
-                self.expiries.note(&key, &previous, &self.store, Timestamp::ZERO);
             }
         }
     }

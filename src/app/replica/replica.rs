@@ -18,24 +18,21 @@ use crate::app::runtime::lifecycle::Lifecycle;
 use crate::app::runtime::store_scans::StoreScans;
 use crate::app::watching::feed::ChangeFeed;
 use crate::domain::{
-    Arrival, BucketSet, ClockError, Content, Cursor, Entry, Key, KeyChange, KeyPage, KeyState,
-    KeyType, KeyedEntry, MemoryLimit, NodeId, Part, ReadTarget, ShareId, Timestamp, Value, Version,
+    Arrival, ClockError, Content, Cursor, Entry, Key, KeyChange, KeyHash, KeyPage, KeyState,
+    KeyType, KeyedEntry, Life, MemoryLimit, Merged, NodeId, Part, ReadTarget, ShareId, Timestamp,
+    Value, Version,
 };
 use crate::ports::{
-    ApplyError, ClientError, Clock, LogError, LogRecord, Merged, OpLog, Origin, Refusal, Replayed,
-    Store, WriteReply,
+    ApplyError, ClientError, Clock, LogError, LogRecord, OpLog, Origin, Refusal, Replayed,
+    WriteReply,
 };
 
-use super::expiry::Expiries;
 use super::fence::{Fence, Horizon};
 use super::in_flight::InFlightChanges;
+use super::keyspace::{Keyspace, Replacement};
 use super::missed_entries::MissedEntries;
 use super::replay::LogReplay;
 use super::write_batch::WriteBatch;
-
-/// The maximum number of members of a key. While a key is removed or expires, the keys in its table wait. With so many
-/// members, that takes about half a second.
-const MAX_MEMBERS: usize = if cfg!(test) { 100 } else { 1_000_000 };
 
 /// An entry from a clock that was ahead.
 pub(crate) struct FutureEntry {
@@ -56,7 +53,7 @@ pub(crate) struct ApplyTimes {
 
 /// This node's copy of the data.
 pub struct Replica {
-    pub(crate) store: Arc<dyn Store>,
+    pub(crate) store: Arc<Keyspace>,
     pub(crate) log: Arc<dyn OpLog>,
     pub(crate) hlc: Arc<DurableHybridClock>,
     hooks: Arc<HookChain>,
@@ -68,7 +65,7 @@ pub struct Replica {
     pub(super) batch: WriteBatch,
     /// Where scans for tombstones run.
     pub(crate) scans: StoreScans,
-    pub(super) expiries: Arc<Expiries>,
+    pub(super) freed_keys: AtomicU64,
     /// For clients that watch.
     pub(crate) feed: ChangeFeed,
     entries_synced: AtomicU64,
@@ -78,7 +75,7 @@ pub struct Replica {
 
 impl Replica {
     pub(crate) fn new(
-        store: Arc<dyn Store>,
+        store: Arc<Keyspace>,
         log: Arc<dyn OpLog>,
         hlc: Arc<DurableHybridClock>,
         hooks: Arc<HookChain>,
@@ -95,7 +92,7 @@ impl Replica {
             in_flight: Arc::default(),
             batch: WriteBatch::default(),
             scans: StoreScans::default(),
-            expiries: Arc::default(),
+            freed_keys: AtomicU64::new(0),
             feed: ChangeFeed::default(),
             entries_synced: AtomicU64::new(0),
             missed: MissedEntries::default(),
@@ -111,7 +108,7 @@ impl Replica {
     /// Restores the store and the clock from the log.
     pub(crate) async fn replay(&self) -> Result<Replayed, LogError> {
         let horizon = Arc::clone(self.fence.horizon());
-        let restorer = LogReplay::new(Arc::clone(&self.store), horizon, Arc::clone(&self.expiries))
+        let restorer = LogReplay::new(Arc::clone(&self.store), horizon)
             .with_hook_resumption(self.hlc.node(), self.hooks.resumption());
         let found = Arc::clone(restorer.found());
         let replayed = self.log.replay(Box::new(restorer)).await?;
@@ -119,7 +116,7 @@ impl Replica {
         let mut newest = found.write().max(marked);
         if self.hlc.check(newest).is_err() {
             // That write may have been removed since, or have another timestamp.
-            newest = self.newest_after(Timestamp::ZERO).await.max(marked);
+            newest = self.newest().await.max(marked);
         }
         self.hlc.resume(newest);
         // Only once, at the end. Until then, tombstones hide what they removed.
@@ -127,14 +124,11 @@ impl Replica {
         Ok(replayed)
     }
 
-    /// The latest timestamp in the store, if it is later than this one. Costs a scan of all keys.
-    async fn newest_after(&self, time: Timestamp) -> Timestamp {
-        let keys = self.scans.keys_in(&self.store, BucketSet::all()).await;
-        let newest = |newest: Timestamp, key| {
-            let state = self.store.read(key);
-            state.entries().map(|entry| entry.version.timestamp).fold(newest, Timestamp::max)
-        };
-        keys.iter().fold(time, newest)
+    /// The latest timestamp in the store. Costs a scan of all keys.
+    async fn newest(&self) -> Timestamp {
+        let newest =
+            |store: &Keyspace| store.records(KeyHash::ALL).map(|(_, it)| it.newest()).max();
+        self.scans.run(&self.store, newest).await.unwrap_or_default()
     }
 
     /// Merges one write in. Not cancel safe between log and store.
@@ -151,7 +145,9 @@ impl Replica {
             self.missed.note(&error);
             return Err(error.into());
         }
-        Ok(self.settle(write, origin))
+        let mut reply = WriteReply::Applied { previous: None };
+        self.settle(&[&write], ApplyMode::Entering(origin), Vec::new(), |it| reply = it);
+        Ok(reply)
     }
 
     /// Merges many writes in, and waits for the log only once. The replies are in the order of the writes.
@@ -161,15 +157,17 @@ impl Replica {
         writes: Vec<KeyedEntry>,
         origin: Origin,
     ) -> Vec<Result<WriteReply, ApplyError>> {
-        self.enter(writes, ApplyMode::Entering(origin)).await.0
+        self.enter(writes, ApplyMode::Entering(origin), Vec::new()).await.0
     }
 
-    /// Merges writes of this node in, all of them or, after an error, none.
+    /// Merges writes of this node in, all of them or, after an error, none. `replacements` are records into which some of
+    /// them were merged already.
     pub(crate) async fn apply_together(
         &self,
         writes: Vec<KeyedEntry>,
+        replacements: Vec<Replacement>,
     ) -> Result<Vec<WriteReply>, ApplyError> {
-        self.enter(writes, ApplyMode::Together).await.0.into_iter().collect()
+        self.enter(writes, ApplyMode::Together, replacements).await.0.into_iter().collect()
     }
 
     /// Does the same, and returns how long it took.
@@ -178,7 +176,7 @@ impl Replica {
         writes: Vec<KeyedEntry>,
         origin: Origin,
     ) -> (Vec<Result<WriteReply, ApplyError>>, ApplyTimes) {
-        self.enter(writes, ApplyMode::Entering(origin)).await
+        self.enter(writes, ApplyMode::Entering(origin), Vec::new()).await
     }
 
     /// Merges in entries from a member with a later horizon than this node's. The fence does not apply to
@@ -187,15 +185,15 @@ impl Replica {
         &self,
         writes: Vec<KeyedEntry>,
     ) -> Vec<Result<WriteReply, ApplyError>> {
-        self.enter(writes, ApplyMode::Adopted).await.0
+        self.enter(writes, ApplyMode::Adopted, Vec::new()).await.0
     }
 
     async fn enter(
         &self,
         writes: Vec<KeyedEntry>,
         way: ApplyMode,
+        mut replacements: Vec<Replacement>,
     ) -> (Vec<Result<WriteReply, ApplyError>>, ApplyTimes) {
-        let origin = way.origin();
         let _change = self.in_flight.begin();
         let mut replies = Vec::with_capacity(writes.len());
         let mut records = Vec::with_capacity(writes.len());
@@ -220,20 +218,30 @@ impl Replica {
         let full = logged == Err(LogError::DiskFull) && way != ApplyMode::Together;
         let rest = if full { self.log_removals(&records).await } else { logged.clone() };
         let log = begun.elapsed();
-        for (place, record) in places.into_iter().zip(records) {
+        let (mut entering, mut entering_places) = (Vec::with_capacity(records.len()), Vec::new());
+        for (place, record) in places.into_iter().zip(&records) {
             let logged = if record.holds_value() { &logged } else { &rest };
-            if let (Some(reply), LogRecord::Write(write)) = (replies.get_mut(place), record) {
-                *reply = match logged {
-                    Ok(()) => Ok(self.settle(write, origin)),
-                    Err(error) => {
-                        if way != ApplyMode::Together {
-                            self.missed.note(error);
-                        }
-                        Err(error.clone().into())
+            match (logged, record, replies.get_mut(place)) {
+                (Ok(()), LogRecord::Write(write), _) => {
+                    entering.push(write);
+                    entering_places.push(place);
+                }
+                (Err(error), _, Some(reply)) => {
+                    if way != ApplyMode::Together {
+                        self.missed.note(error);
                     }
-                };
+                    *reply = Err(error.clone().into());
+                }
+                _ => {}
             }
         }
+        let mut places = entering_places.into_iter();
+        replacements.retain(|_| entering.len() == replies.len());
+        self.settle(&entering, way, replacements, |reply| {
+            if let Some(place) = places.next().and_then(|place| replies.get_mut(place)) {
+                *place = Ok(reply);
+            }
+        });
         (replies, ApplyTimes { log, store: begun.elapsed().saturating_sub(log) })
     }
 
@@ -263,10 +271,13 @@ impl Replica {
         self.store.view(target)
     }
 
-    /// Some live keys with this prefix (see [`Store::list`]). Looks at many keys, but not at all.
+    /// Some live keys with this prefix (see [`KeyPage::fill`]). Looks at many keys, but not at all.
     pub(crate) async fn list(&self, from: Cursor, prefix: &[u8], limit: usize) -> KeyPage {
         let (prefix, now) = (prefix.to_vec(), self.hlc.now());
-        self.scans.list(&self.store, from, prefix, (limit, now)).await
+        let list = move |store: &Keyspace| {
+            KeyPage::fill(from, limit, |from, limit| store.list(None, from, &prefix, limit, now))
+        };
+        self.scans.run(&self.store, list).await
     }
 
     /// Whether the disk has no space for values.
@@ -280,7 +291,7 @@ impl Replica {
     }
 
     /// The store, for scans. Entries enter it only through this type.
-    pub(crate) fn store(&self) -> &Arc<dyn Store> {
+    pub(crate) fn store(&self) -> &Arc<Keyspace> {
         &self.store
     }
 
@@ -336,67 +347,83 @@ impl Replica {
         })
     }
 
-    /// Puts a logged entry into the store that was there under another key.
-    pub(super) fn put(&self, entry: KeyedEntry) {
-        self.store.merge(entry);
-    }
-
-    /// Makes a logged write readable.
-    fn settle(&self, write: KeyedEntry, origin: Origin) -> WriteReply {
-        // The timestamp was checked a moment ago, and is no further ahead now, so it is not
-        // refused any more.
-        let stamp = write.entry.version.timestamp;
-        self.hlc.restore(stamp);
-        let (is_removal, is_freed) = (write.entry.is_tombstone(), write.entry.is_freed());
-        let (key, expires) = (write.key.clone(), write.entry.until().is_some());
-        let (part, version) = (write.entry.part(), write.entry.version);
-        let removed = if is_removal { self.removable(&key) } else { None };
-        let merged = if self.hooks.is_empty() {
-            self.store.merge(write)
-        } else {
-            let merged = self.store.merge(write.clone());
-            if matches!(merged, Merged::Applied { .. }) && !is_freed {
-                self.hooks.after_write(&write, origin, || {
-                    let cell = write.key.cell();
-                    let state = self.view(&cell.clone().into());
-                    state.found(&cell, || self.hlc.now()).map(|found| found.value)
+    /// Makes logged writes readable, and reports the reply to each.
+    fn settle(
+        &self,
+        writes: &[&KeyedEntry],
+        way: ApplyMode,
+        replacements: Vec<Replacement>,
+        mut reply: impl FnMut(WriteReply),
+    ) {
+        // The timestamps were checked a moment ago, and are no further ahead now, so they are not refused any more.
+        let stamps = writes.iter().map(|write| write.entry.version.timestamp);
+        self.hlc.restore(stamps.max().unwrap_or_default());
+        // Hooks and the replies to removals look at the key between two of its writes.
+        let is_at_once = way == ApplyMode::Together && self.hooks.is_empty();
+        let mut known = vec![None; if replacements.is_empty() { 0 } else { writes.len() }];
+        for (number, merged) in
+            replacements.into_iter().filter(|_| is_at_once).flat_map(|it| self.store.replace(it))
+        {
+            known.get_mut(number).into_iter().for_each(|place| *place = Some(merged));
+        }
+        let of_one_key = writes.chunk_by(|a, b| a.key.as_bytes() == b.key.as_bytes());
+        let (mut known, mut results, mut oldest) = (known.into_iter(), Vec::new(), None);
+        for writes in
+            of_one_key.flat_map(|writes| writes.chunks(if is_at_once { usize::MAX } else { 1 }))
+        {
+            let [first, ..] = writes else { continue };
+            let is_asked = first.entry.is_tombstone() && way != ApplyMode::Together;
+            let mut removed = is_asked.then(|| self.removable(&first.key)).flatten();
+            results.extend(known.by_ref().take(writes.len()).flatten());
+            if results.is_empty() {
+                self.store.merge_together(writes, &mut results);
+            }
+            for (write, merged) in writes.iter().zip(results.drain(..)) {
+                reply(match merged {
+                    Merged::Applied { replaced, life_before } => {
+                        let version = write.entry.version;
+                        // Not if the value replaces what was left of it.
+                        if replaced != Some(version) {
+                            oldest = Some(
+                                oldest.map_or(version.timestamp, |it| version.timestamp.min(it)),
+                            );
+                        }
+                        self.report(write, way.origin(), life_before);
+                        WriteReply::Applied { previous: removed.take() }
+                    }
+                    Merged::Unchanged => WriteReply::Applied { previous: None },
+                    Merged::Superseded { by } => WriteReply::Superseded { by },
                 });
             }
-            merged
-        };
-        match merged {
-            Merged::Applied { previous } => {
-                // Also for a client's write, because the process may have been suspended since it was stamped. But not
-                // if the value replaces what was left of it.
-                if previous.get(part).is_none_or(|held| held.version != version) {
-                    self.fence.note_arrival(stamp, self.hlc.time());
-                }
-                if origin == Origin::Sync {
-                    self.entries_synced.fetch_add(1, Ordering::Relaxed);
-                }
-                self.feed.note(&key, || part == Part::Own || !self.only_extends(&key, &previous));
-                if expires || previous.lifetime.is_some() {
-                    self.note_expiry(&key, &previous, is_freed);
-                }
-                WriteReply::Applied { previous: removed }
-            }
-            Merged::Unchanged => WriteReply::Applied { previous: None },
-            Merged::Superseded { by } => WriteReply::Superseded { by },
         }
+        // Also for a client's write, because the process may have been suspended since it was stamped.
+        if let Some(oldest) = oldest {
+            self.fence.note_arrival(oldest, self.hlc.time());
+        }
+    }
+
+    /// Tells hooks and watchers of an entry that is new here.
+    fn report(&self, write: &KeyedEntry, origin: Origin, life_before: Life) {
+        let KeyedEntry { key, entry } = write;
+        if entry.is_freed() {
+            // The key may have been extended while this was written to the log.
+            self.store.change(key, &KeyChange::Lose { after: self.hlc.now() });
+        } else if !self.hooks.is_empty() {
+            let value = || Some(self.store.record(key)?.found(key.member(), self.hlc.now())?.value);
+            self.hooks.after_write(write, origin, value);
+        }
+        if origin == Origin::Sync {
+            self.entries_synced.fetch_add(1, Ordering::Relaxed);
+        }
+        // A lifetime may only change when the key expires, and not which members it has.
+        let life = || self.store.record(key).map(|record| record.life()).unwrap_or_default();
+        let only_extends = || life().continues(life_before, self.hlc.now(), self.horizon());
+        self.feed.note(key, || entry.part() == Part::Own || !only_extends());
     }
 
     /// What a key is here, if it lives.
     pub(crate) fn key_type(&self, key: &Key) -> Option<KeyType> {
-        self.key_type_at(key, self.hlc.now())
-    }
-
-    /// The same for this time.
-    pub(crate) fn key_type_at(&self, key: &Key, now: Timestamp) -> Option<KeyType> {
-        let key = key.whole();
-        if self.view(&key.clone().into()).found(&key, || now).is_some() {
-            return Some(KeyType::Value);
-        }
-        self.store().live_member(&key, now).map(|value| KeyType::of_member(&value))
+        self.store.record(key)?.key_type(self.hlc.now())
     }
 
     /// Refuses a call for the value of a key that has members, and a call for a member of a key that holds something else,
@@ -410,14 +437,7 @@ impl Replica {
         if is_right { Ok(()) } else { Err(Refusal::WrongType) }
     }
 
-    /// Refuses a new member if the key has as many as it may have.
-    pub(crate) fn check_member_count(&self, member: &Key) -> Result<(), Refusal> {
-        let is_full = || self.store().live_parts(&member.whole()) >= MAX_MEMBERS;
-        let is_refused = member.is_part() && self.read(member).own.is_none() && is_full();
-        if is_refused { Err(Refusal::TooManyMembers) } else { Ok(()) }
-    }
-
-    /// Checks whether the key may have another member, and whether there is memory for a value. Writes in flight are not
+    /// Checks whether there is memory for a value. Writes in flight are not
     /// counted, so together they may exceed the limit.
     pub(crate) fn check_memory(
         &self,
@@ -425,7 +445,6 @@ impl Replica {
         content: &Content,
         limit: MemoryLimit,
     ) -> Result<(), ClientError> {
-        self.check_member_count(key)?;
         if limit == MemoryLimit::NONE {
             return Ok(());
         }
@@ -441,26 +460,9 @@ impl Replica {
         self.read(&ours.key.whole()).is_from_ended_life(ours, self.hlc.now(), self.horizon())
     }
 
-    /// See [`KeyState::life_before`]. `state` is what is held of the key.
-    pub(crate) fn life_before(&self, key: &Key, state: &KeyState) -> Option<Timestamp> {
-        let now = self.hlc.now();
-        state.life_before(now, self.horizon(), || {
-            let (mut oldest, mut after) = (state.oldest(now), None);
-            loop {
-                let key = key.clone();
-                let page = self.view(&ReadTarget::Members { key, after, limit: usize::MAX });
-                oldest = oldest.into_iter().chain(page.oldest(now)).min();
-                after = page.through;
-                if after.is_none() {
-                    return oldest;
-                }
-            }
-        })
-    }
-
-    /// If nothing in a key is alive: [`KeyState::new_life`]. `state` is what is held of the key or a member.
+    /// If nothing in a key is alive: [`Life::next`](crate::domain::Life::next). `state` is what is held of the key or a member.
     pub(crate) fn new_lifetime(&self, key: &Key, state: &KeyState) -> Option<Value> {
-        state.new_life(self.hlc.now()).filter(|_| self.key_type(key).is_none())
+        state.life().next(self.hlc.now()).filter(|_| self.key_type(key).is_none())
     }
 
     /// What a removal of this key or member removes here.
@@ -546,25 +548,14 @@ impl Replica {
 
     /// Changes the store as a replay of this record would.
     fn apply_correction(&self, record: LogRecord) {
-        let note_expiry = |key: &Key, previous: &KeyState| {
-            if !key.is_part() {
-                self.expiries.note(key, previous, &self.store, self.hlc.now());
-            }
-        };
         match record {
             LogRecord::Restamped { key, version, timestamp } => {
-                let previous = self.store.read(&key);
                 self.store.change(&key, &KeyChange::Restamp(version, timestamp));
-                note_expiry(&key, &previous);
             }
             LogRecord::Expunged { key, version } => {
                 self.store.change(&key, &KeyChange::Expunge(version));
             }
-            LogRecord::Write(write) => {
-                let (key, previous) = (write.key.clone(), self.store.read(&write.key));
-                self.put(write);
-                note_expiry(&key, &previous);
-            }
+            LogRecord::Write(write) => _ = self.store.merge(&write),
             LogRecord::ClockBound(_) | LogRecord::Horizon(_) => {}
         }
     }
@@ -597,7 +588,7 @@ mod tests {
 
     use super::*;
     use crate::app::fixture::{Fixture, key, live, version};
-    use crate::ports::{MockOpLog, RequestOptions};
+    use crate::ports::MockOpLog;
 
     #[tokio::test]
     async fn the_removals_of_a_batch_are_taken_although_the_disk_has_no_space_for_its_values() {
@@ -644,21 +635,5 @@ mod tests {
             assert_eq!(replies, [Err(ApplyError::Log(LogError::DiskFull))]);
             assert_eq!(node.held("k"), None);
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_key_with_as_many_members_as_it_may_have_takes_changes_but_no_more_members() {
-        let node = Fixture::with_peers([]).build();
-        let (client, options) = (node.client(), RequestOptions::default());
-        let member = |number: usize| key("set").with_member(number.to_string()).unwrap();
-        let add = |number| client.add(member(number), Value::nothing(), options);
-        for number in 0..100 {
-            add(number).await.unwrap();
-        }
-        let refused = ClientError::Refused(Refusal::TooManyMembers);
-        assert_eq!(add(100).await.unwrap_err(), refused);
-        add(99).await.unwrap();
-        client.remove(member(0), options).await.unwrap();
-        add(100).await.unwrap();
     }
 }

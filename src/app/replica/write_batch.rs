@@ -203,7 +203,7 @@ mod tests {
         let (node, _) = batching(Fixture::with_peers([]), Err(LogError::DiskFull));
         let answers = join_all((0..3).map(|number| add(&node, number, "1"))).await;
         assert_eq!(answers, vec![Err(ClientError::DiskFull); 3]);
-        assert!(node.map.lock().is_empty());
+        assert_eq!(node.node.keyspace().stats().memory_bytes, 0);
     }
 
     #[tokio::test(start_paused = true)]

@@ -52,7 +52,7 @@ impl HomeCalls {
         waiting: Waiting,
         answered: oneshot::Receiver<TurnResult>,
     ) -> Option<TurnResult> {
-        let deadline = waiting.deadline;
+        let (deadline, granted_before) = (waiting.deadline, self.turns.extra_time());
         // The Redis adapter already batches programs.
         let may_wait = self.writer.batch_writes && matches!(waiting.work, Work::Action(..));
         if let Err(overloaded) = self.turns.put(waiting) {
@@ -71,7 +71,14 @@ impl HomeCalls {
             Ok(result) => Some(result),
             Err(TryRecvError::Closed) => None,
             Err(TryRecvError::Empty) => {
-                tokio::time::timeout_at(deadline, answered).await.ok()?.ok()
+                let extended = || deadline + self.turns.extra_time().saturating_sub(granted_before);
+                loop {
+                    match tokio::time::timeout_at(extended(), &mut answered).await {
+                        Ok(result) => return result.ok(),
+                        Err(_) if extended() <= Instant::now() => return None,
+                        Err(_) => {}
+                    }
+                }
             }
         }
     }
@@ -150,20 +157,20 @@ impl HomeCalls {
         // In a cluster, a reply may have to go to another node.
         let is_alone = self.members.view().peers().next().is_none();
         let max_reply_bytes = if is_alone { usize::MAX } else { HomeCall::MAX_BYTES };
-        let results = loop {
+        let (results, replacements) = loop {
             self.hlc.prepare_before(deadline).await.map_err(|error| ClientError::from(&error))?;
             let limits = self.live.limits();
             let mut data = StoreTransaction::new(&self.replica, limits, counter_epoch);
-            let results: Vec<_> = calls
-                .iter()
-                .map(|call| {
-                    let outcome = run(&call.work, &mut data, max_reply_bytes);
-                    let effects = data.end_call();
-                    outcome.map(|outcome| (outcome, effects))
-                })
-                .collect();
+            let results = calls.iter().map(|call| {
+                let outcome = run(&call.work, &mut data, max_reply_bytes);
+                let effects = data.end_call();
+                outcome.map(|outcome| (outcome, effects))
+            });
+            let results: Vec<_> = self.turns.run(|| results.collect());
             if !data.lacks_versions {
-                break results;
+                let logged =
+                    results.iter().flatten().map(|(_, effects)| effects.written.len()).sum();
+                break (results, data.into_replacements(logged));
             }
         };
         let mut allowed = Vec::with_capacity(results.len());
@@ -181,12 +188,15 @@ impl HomeCalls {
         let written: Vec<KeyedEntry> = written.collect();
         let mut replies = Vec::new();
         if !written.is_empty() {
-            replies = self.replica.apply_together(written).await.map_err(|error| match error {
-                // The log may have it, so nobody else may carry these calls out.
-                ApplyError::Log(LogError::Failed(_)) => Failure::Unclear,
-                ApplyError::Log(error) => ClientError::from(&error).into(),
-                other => ClientError::NotReady(other.to_string()).into(),
-            })?;
+            replies =
+                self.replica.apply_together(written, replacements).await.map_err(|error| {
+                    match error {
+                        // The log may have it, so nobody else may carry these calls out.
+                        ApplyError::Log(LogError::Failed(_)) => Failure::Unclear,
+                        ApplyError::Log(error) => ClientError::from(&error).into(),
+                        other => ClientError::NotReady(other.to_string()).into(),
+                    }
+                })?;
         }
         let mut replies = replies.into_iter();
         let turns = calls.iter().zip(allowed).map(|(call, result)| {
@@ -258,16 +268,12 @@ fn run<'a>(
             Ok(Outcome::default())
         }
         Work::Action(key, HomeAction::Increment(by)) => {
-            let (before, now) = (data.view(key), data.now);
-            let exists = before.found(key, || now).is_some();
-            if !exists {
+            if data.get(key).is_none() {
                 data.check_type(key, KeyType::Map)?;
             }
             let number = data.increment(key, *by)?;
             let (value, timestamp) = (Some(Value::new(number.to_string())), data.last_written());
-            // Only a new counter can begin a new life of its key.
-            let expires = if exists { before.until() } else { data.expires(&key.whole()) };
-            let expires = expires.filter(|until| *until > now);
+            let expires = data.expires(key);
             Ok(Outcome { value, timestamp, expires, ..Outcome::default() })
         }
         Work::Action(key, HomeAction::Write(content, condition)) => {

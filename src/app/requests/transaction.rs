@@ -3,23 +3,31 @@
 //! Nothing is written until the calls have ended. Until then, reads see what this node holds, together with what was
 //! written here.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rapidhash::fast::RandomState;
 
 use crate::app::hooks::chain::check_policy;
+use crate::app::replica::keyspace::Replacement;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::settings::RequestLimits;
-use crate::app::runtime::store_scans;
+use crate::domain::data::counter::{Increment, NotCounted};
 use crate::domain::{
     Content, Cursor, Entry, Found, Key, KeyHash, KeyPage, KeyState, KeyType, KeyedEntry,
-    MemberOrder, MemberSlice, MemoryLimit, NodeId, OpKind, ReadTarget, ShareId, Timestamp, Value,
+    MemoryLimit, OpKind, Record, ShareId, Timestamp, Value, split_database,
 };
 use crate::ports::{CallerHooks, ClientError, Listing, Refusal, Transaction};
 
+use super::drafts::{Drafts, Needs};
 use super::undo::{UndoPart, not_overwritten};
+
+/// The most that calls may write together, in bytes. Each member repeats its key, so this can be far more than was sent.
+const MAX_WRITTEN_BYTES: u64 = 2 << 30;
+
+/// In a member, each byte of its key beyond this length counts so many times. So a short command with a long key cannot take
+/// much memory.
+const LONG_KEY: (usize, usize) = (1_024, 32);
 
 /// Reads and writes of calls that happen at one moment.
 pub(crate) struct StoreTransaction<'a> {
@@ -30,20 +38,14 @@ pub(crate) struct StoreTransaction<'a> {
     counter_epoch: Timestamp,
     /// What was written, in order.
     pub(super) written: Vec<KeyedEntry>,
-    /// The same by key, as far as it was needed: the first `indexed` of them.
-    pub(super) by_key: HashMap<Key, KeyState, RandomState>,
-    pub(super) indexed: usize,
+    pub(super) drafts: Drafts,
     /// Where the present call begins.
     begun: usize,
-    /// The memory that it will take.
-    pub(super) written_bytes: u64,
+    /// The memory that it will take, and the length of its keys and values.
+    pub(super) written_bytes: (u64, u64),
     /// What the present call has added to counters, and when.
     pub(super) added: Vec<(Key, i64, Timestamp)>,
     pub(super) messages: Vec<Bytes>,
-    /// How many members the keys have that somebody has counted.
-    pub(super) lens: HashMap<Key, usize, RandomState>,
-    /// Whether a member was counted in, so that it may consist of several entries.
-    pub(super) has_shares: bool,
     /// What can be undone, the innermost part last.
     pub(super) parts: Vec<UndoPart>,
     /// Whether the clock could not issue a version. Then everything has to be repeated.
@@ -80,14 +82,11 @@ impl<'a> StoreTransaction<'a> {
             now: replica.hlc.now(),
             counter_epoch,
             written: Vec::new(),
-            by_key: HashMap::default(),
-            indexed: 0,
+            drafts: Drafts::default(),
             begun: 0,
-            written_bytes: 0,
+            written_bytes: (0, 0),
             added: Vec::new(),
             messages: Vec::new(),
-            lens: HashMap::default(),
-            has_shares: false,
             parts: Vec::new(),
             lacks_versions: false,
             hooks: None,
@@ -106,6 +105,11 @@ impl<'a> StoreTransaction<'a> {
         Effects { written, added, messages: std::mem::take(&mut self.messages), reads }
     }
 
+    /// Ends the transaction. Returns the records into which it has merged its writes, if these writes are what will be logged.
+    pub(crate) fn into_replacements(self, logged: usize) -> Vec<Replacement> {
+        if logged == self.written.len() { self.drafts.finish(&self.written) } else { Vec::new() }
+    }
+
     /// Remembers it if the policy refuses this write.
     fn note_write(&mut self, kind: OpKind, key: &Key, value: Option<&Value>) {
         if let Some(hooks) = self.hooks.filter(|_| self.veto.is_none()) {
@@ -113,36 +117,60 @@ impl<'a> StoreTransaction<'a> {
         }
     }
 
-    /// What was written into the key that this belongs to.
-    pub(super) fn pending(&mut self, cell: &Key) -> Option<&KeyState> {
-        if self.written.is_empty() {
-            return None;
-        }
-        for write in self.written.get(self.indexed..).unwrap_or_default() {
-            self.by_key.entry(write.key.whole()).or_default().put(write.clone());
-        }
-        self.indexed = self.written.len();
-        self.by_key.get(&cell.whole())
+    fn draft(&mut self, key: &Key, needs: Needs<'_>) -> Option<Record> {
+        self.drafts.record(self.replica.store(), &self.written, key, needs)
+    }
+
+    /// The record of a key, good enough to read this key or member in it.
+    fn draft_of(&mut self, cell: &Key) -> Option<Record> {
+        self.draft(cell, if cell.is_part() { Needs::Member(cell) } else { Needs::All })
+    }
+
+    /// The record of a key, good enough to tell its type and its life.
+    fn draft_of_type(&mut self, key: &Key) -> Option<Record> {
+        let now = self.now;
+        self.draft(key, Needs::Type(&|record| record.count(now)))
     }
 
     /// What a reader of this key or member needs.
     pub(crate) fn view(&mut self, cell: &Key) -> KeyState {
-        let held = self.replica.view(&ReadTarget::Value(cell.clone()));
-        match self.pending(cell) {
-            Some(pending) => held.merge(pending.of_cell(cell)),
-            None => held,
+        self.draft_of(cell).map(|record| record.view(&cell.clone().into())).unwrap_or_default()
+    }
+
+    /// Something new begins another life of a key in which nothing lives.
+    fn begin_life(&mut self, cell: &Key) {
+        let is_alive = |last: &KeyedEntry| last.key.is_part() && !last.entry.is_tombstone();
+        if self
+            .written
+            .last()
+            .is_some_and(|last| is_alive(last) && last.key.as_bytes() == cell.as_bytes())
+        {
+            return;
         }
+        let Some(record) = self.draft_of_type(cell) else { return };
+        if let Some(lifetime) = record.life().next(self.now)
+            && record.key_type(self.now).is_none()
+        {
+            self.write(cell.whole(), Content::Live(lifetime));
+        }
+    }
+
+    /// Fails if too much was written.
+    fn check_length(&self) -> Result<(), Refusal> {
+        if self.written_bytes.1 > MAX_WRITTEN_BYTES { Err(Refusal::TooLong) } else { Ok(()) }
     }
 
     /// Writes an entry. Returns its timestamp.
     pub(crate) fn write(&mut self, key: Key, content: Content) -> Timestamp {
-        self.note_len(&key, &content);
         let Some(version) = self.replica.hlc.stamp_at(self.now) else {
             self.lacks_versions = true;
             return self.now;
         };
-        self.written_bytes += content.memory_bytes(&key) as u64;
+        self.written_bytes.0 += content.memory_bytes(&key) as u64;
         let write = KeyedEntry::new(key, Entry { version, content });
+        let repeated = if write.key.is_part() { write.key.as_bytes().len() } else { 0 };
+        self.written_bytes.1 +=
+            (write.payload_bytes() + repeated.saturating_sub(LONG_KEY.0) * LONG_KEY.1) as u64;
         let (len, part) = (self.written.len(), self.parts.last_mut());
         let is_in_call = self.written.len() > self.begun;
         match self.written.last_mut().filter(|_| is_in_call) {
@@ -152,7 +180,7 @@ impl<'a> StoreTransaction<'a> {
                 if let Some(part) = part.filter(|part| part.written == len) {
                     part.replaced.get_or_insert(was);
                 }
-                self.indexed = self.indexed.min(self.written.len() - 1);
+                self.drafts.forget_from(self.written.len() - 1);
             }
             _ => self.written.push(write),
         }
@@ -181,10 +209,11 @@ impl<'a> StoreTransaction<'a> {
     }
 
     fn used_memory(&self) -> u64 {
-        self.replica.store().stats().memory_bytes.saturating_add(self.written_bytes)
+        self.replica.store().stats().memory_bytes.saturating_add(self.written_bytes.0)
     }
 
     fn check_growth(&self, key: &Key, content: &Content) -> Result<(), ClientError> {
+        self.check_length()?;
         let limit = self.limits.max_memory;
         if limit == MemoryLimit::NONE {
             return Ok(());
@@ -229,151 +258,77 @@ impl Transaction for StoreTransaction<'_> {
         self.veto.take().map_or(Ok(()), Err)
     }
 
+    fn record(&mut self, key: &Key) -> Option<Record> {
+        self.draft(key, Needs::All)
+    }
+
     fn get(&mut self, cell: &Key) -> Option<Found> {
-        let now = self.now;
-        self.view(cell).found(cell, || now)
+        self.draft_of(cell)?.found(cell.member(), self.now)
     }
 
     fn key_type(&mut self, key: &Key) -> Option<KeyType> {
-        if self.pending(key).is_none() {
-            return self.replica.key_type_at(key, self.now);
-        }
-        // Most of what is asked for was written a moment ago.
-        let live = |pending: &KeyState| {
-            let members = pending.parts.iter().filter(|(part, _)| part.member().is_some());
-            let mut values = members.take(8).filter_map(|(_, entry)| entry.value().cloned());
-            values.next()
-        };
-        if !self.is_replaced(key)
-            && let Some(value) = self.pending(key).and_then(live)
-        {
-            let is_value = self.replica.read(key).live(|| self.now).is_some();
-            return Some(if is_value { KeyType::Value } else { KeyType::of_member(&value) });
-        }
-        if self.get(key).is_some() {
-            return Some(KeyType::Value);
-        }
-        let touched = self.pending(key).map_or(0, |pending| pending.parts.len());
-        let all = MemberSlice::all(key.clone(), MemberOrder::Name);
-        if !self.is_replaced(key) && self.replica.store().slice_len(&all, self.now) > touched {
-            // At least one is as it was.
-            return self.replica.key_type_at(key, self.now);
-        }
-        let any = MemberSlice { limit: 1, ..MemberSlice::all(key.clone(), MemberOrder::Name) };
-        self.members(&any).first().map(|(_, found)| KeyType::of_member(&found.value))
+        self.draft_of_type(key)?.key_type(self.now)
     }
 
     fn expires(&mut self, key: &Key) -> Option<Timestamp> {
-        let now = self.now;
-        let until = self.view(key).until().filter(|until| *until > now)?;
-        // The lifetime of a collection stays when its last member is removed.
-        self.key_type(key).map(|_| until)
+        self.draft_of_type(key)?.expires(self.now)
     }
 
-    fn changed(&mut self, key: &Key) -> Timestamp {
-        let all = ReadTarget::Members { key: key.clone(), after: None, limit: usize::MAX };
-        let mut newest = Timestamp::ZERO;
-        let mut target = Some(all);
-        while let Some(next) = target {
-            let page = self.replica.view(&next);
-            let times = page.entries().map(|entry| entry.version.timestamp);
-            newest = times.fold(newest, Timestamp::max);
-            target = page.through.map(|through| ReadTarget::Members {
-                key: key.clone(),
-                after: Some(through),
-                limit: usize::MAX,
-            });
-        }
-        let shares = self.view(key);
-        let entries =
-            shares.entries().chain(self.pending(key).into_iter().flat_map(KeyState::entries));
-        entries.map(|entry| entry.version.timestamp).fold(newest, Timestamp::max)
+    fn horizon(&self) -> Timestamp {
+        self.replica.horizon()
     }
 
-    fn members(&mut self, slice: &MemberSlice) -> Vec<(Key, Found)> {
-        if self.pending(&slice.key).is_none() {
-            return self.replica.store().slice(slice, self.now);
-        }
-        if let Some(members) = self.members_by_name(slice) {
-            return members;
-        }
-        let changed = self.written_members(&slice.key);
-        let mut members = Vec::new();
-        if !self.is_replaced(&slice.key) {
-            let limit = slice.limit.saturating_add(slice.skip).saturating_add(changed.len());
-            let wider = MemberSlice { skip: 0, limit, ..slice.clone() };
-            members = self.replica.store().slice(&wider, self.now);
-            members.retain(|(member, _)| !changed.contains(member));
-        }
-        for member in changed {
-            members.extend(self.get(&member).map(|found| (member, found)));
-        }
-        slice.of(members)
+    fn count_keys(&mut self, database: u32) -> u64 {
+        self.replica.count_expired();
+        let growth =
+            self.drafts.key_growth(self.replica.store(), &self.written, database, self.now);
+        self.replica.store().keys_of(database).saturating_add_signed(growth)
     }
 
-    fn count(&mut self, slice: &MemberSlice) -> usize {
-        if self.pending(&slice.key).is_none() {
-            return self.replica.store().slice_len(slice, self.now);
-        }
-        let is_all = slice.order == MemberOrder::Name && slice.from.is_none() && slice.to.is_none();
-        if let Some(len) = self.lens.get(&slice.key).filter(|_| is_all) {
-            return len.saturating_sub(slice.skip).min(slice.limit);
-        }
-        let changed = self.written_members(&slice.key);
-        let now = self.now;
-        let counts = |member: &Key, found: Option<Found>| {
-            let place = found.and_then(|found| slice.place_of(member, &found.value));
-            usize::from(place.is_some_and(|place| slice.includes(&place)))
-        };
-        let is_replaced = self.is_replaced(&slice.key);
-        let all = MemberSlice { skip: 0, limit: usize::MAX, ..slice.clone() };
-        let mut count = if is_replaced { 0 } else { self.replica.store().slice_len(&all, now) };
-        for member in changed {
-            if !is_replaced {
-                let before = self.replica.view(&ReadTarget::Value(member.clone()));
-                // Another client may have added it since the members were counted.
-                count = count.saturating_sub(counts(&member, before.found(&member, || now)));
-            }
-            count += counts(&member, self.get(&member));
-        }
-        if is_all {
-            self.lens.insert(slice.key.clone(), count);
-        }
-        count.saturating_sub(slice.skip).min(slice.limit)
+    fn longest_value(&self) -> usize {
+        self.limits.redis_max_value_bytes
     }
 
-    fn list(&mut self, listing: &Listing) -> KeyPage {
+    fn written(&self) -> usize {
+        self.written.len()
+    }
+
+    fn random_place(&self, database: u32, random: u64) -> Cursor {
+        self.replica.store().random_place(database, random)
+    }
+
+    fn list(&mut self, database: Option<u32>, listing: &Listing) -> KeyPage {
         let Listing { prefix, from, limit } = listing;
-        let store = self.replica.store();
-        let mut page = store_scans::list(store.as_ref(), *from, prefix, (*limit, self.now));
+        let mut page = self.replica.store().list(database, *from, prefix, *limit, self.now);
         if self.written.is_empty() {
             return page;
         }
-        let keys: BTreeSet<Key> = self.written.iter().map(|write| write.key.whole()).collect();
-        for key in keys {
-            let place = Cursor::of(KeyHash::of(&key));
+        let mut written = self.drafts.keys(&self.written);
+        written.retain(|key| {
+            let place = Cursor::of(KeyHash::of(key));
             let is_on_page = place >= *from && page.next.is_none_or(|next| place < next);
-            if is_on_page && key.as_bytes().starts_with(prefix) {
-                page.keys.retain(|listed| *listed != key);
-                if self.key_type(&key).is_some() {
-                    page.keys.push(key);
-                }
-            }
-        }
-        page.keys.sort_by_cached_key(|key| Cursor::of(KeyHash::of(key)));
+            is_on_page
+                && key.as_bytes().starts_with(prefix)
+                && database.is_none_or(|only| split_database(key.as_bytes()).0 == only)
+        });
+        page.keys.extend(written);
+        page.keys.sort_by_cached_key(|key| (KeyHash::of(key), key.clone()));
+        page.keys.dedup();
+        page.keys.retain(|key| self.key_type(key).is_some());
         page
     }
 
     fn set(&mut self, cell: &Key, value: Value) -> Result<(), ClientError> {
-        let (bytes, max_bytes) = (value.as_bytes().len(), self.limits.max_value_bytes);
-        if bytes > max_bytes {
+        let bytes = value.as_bytes().len().max(cell.member().map_or(0, <[u8]>::len));
+        let max_bytes = self.longest_value();
+        // Other calls were checked at the node that the client has called.
+        if bytes > max_bytes && self.hooks.is_some() {
             return Err(ClientError::TooLarge { bytes, max_bytes });
         }
         self.note_write(OpKind::Add, cell, Some(&value));
         let content = Content::Live(value);
         self.check_growth(cell, &content)?;
         if cell.is_part() {
-            self.replica.check_member_count(cell)?;
             self.begin_life(cell);
         }
         self.write(cell.clone(), content);
@@ -382,35 +337,31 @@ impl Transaction for StoreTransaction<'_> {
 
     fn remove(&mut self, cell: &Key) {
         self.note_write(OpKind::Remove, cell, None);
-        self.write(cell.clone(), Content::Tombstone);
+        match self.check_length() {
+            Ok(()) => _ = self.write(cell.clone(), Content::Tombstone),
+            Err(too_long) => self.veto = Some(too_long.into()),
+        }
     }
 
     fn increment(&mut self, cell: &Key, by: i64) -> Result<i64, ClientError> {
         self.note_write(OpKind::Increment, cell, None);
-        let now = self.now;
-        let state = self.view(cell);
-        let found = state.found(cell, || now);
-        let before = found.as_ref().map_or(Some(0), |found| found.value.as_number());
-        let total =
-            before.ok_or(Refusal::NotANumber)?.checked_add(by).ok_or(Refusal::OutOfRange)?;
-        self.check_growth(cell, &Content::Live(Value::sum(by)))?;
-        if found.is_none() {
-            if cell.is_part() {
-                self.replica.check_member_count(cell)?;
-            }
+        let (now, node) = (self.now, self.replica.hlc.node());
+        let record = self.draft_of(cell);
+        let increment =
+            Increment::of(record.as_ref(), cell.member(), by, (node, self.counter_epoch), now);
+        let Increment { total, is_new, share, sum } = increment.map_err(|error| match error {
+            NotCounted::NotANumber => Refusal::NotANumber,
+            NotCounted::OutOfRange => Refusal::OutOfRange,
+        })?;
+        let content = Content::Live(Value::sum(sum));
+        self.check_growth(cell, &content)?;
+        if is_new && record.is_some() {
             self.begin_life(cell);
         }
-        self.has_shares |= cell.is_part();
-        let me: NodeId = self.replica.hlc.node();
-        let mine = state.own_share(cell, (me, self.counter_epoch), now);
-        let continued = mine.and_then(|(part, sum)| Some((part.clone(), sum.checked_add(by)?)));
-        if let Some((share, sum)) = continued {
-            self.write(share, Content::Live(Value::sum(sum)));
-        } else if let Some(version) = self.replica.hlc.stamp_at(now) {
-            let share = cell.with_share(ShareId { node: me, begun: version.timestamp });
-            self.write(share, Content::Live(Value::sum(by)));
-        } else {
-            self.lacks_versions = true;
+        let begin = || Some(ShareId { node, begun: self.replica.hlc.stamp_at(now)?.timestamp });
+        match share.or_else(begin) {
+            Some(share) => _ = self.write(cell.with_share(share), content),
+            None => self.lacks_versions = true,
         }
         self.added.push((cell.clone(), by, self.last_written().unwrap_or(now)));
         Ok(total)
@@ -418,9 +369,8 @@ impl Transaction for StoreTransaction<'_> {
 
     fn expire(&mut self, key: &Key, until: Option<Timestamp>) {
         self.note_write(OpKind::Expire, key, None);
-        let pending = self.pending(key).cloned().unwrap_or_default();
-        let state = self.replica.read(key).merge(pending);
-        let lifetime = Value::later_lifetime(self.replica.life_before(key, &state), until);
+        let Some(record) = self.draft_of_type(key) else { return };
+        let lifetime = record.lifetime(until, self.now, self.replica.horizon());
         self.write(key.clone(), Content::Live(lifetime));
     }
 

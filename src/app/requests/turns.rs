@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -17,6 +18,12 @@ use super::carry_out::TurnResult;
 
 /// How many calls may wait for their turn.
 const MAX_WAITING: usize = 65_536;
+
+/// If calls run for longer, those that wait get more time.
+const LONG_RUN: Duration = Duration::from_millis(20);
+
+/// Logging and merging what a call has written can take so many times as long as running it.
+const EXTRA_TIME_FACTOR: u32 = 20;
 
 /// What to do.
 #[derive(Clone)]
@@ -49,6 +56,10 @@ struct State {
     waiting: Vec<Waiting>,
     /// Whether somebody carries calls out.
     is_busy: bool,
+    /// Since when calls are running, if they are.
+    running_since: Option<Instant>,
+    /// How long all long runs before have taken.
+    long_runs: Duration,
 }
 
 impl Turns {
@@ -63,6 +74,25 @@ impl Turns {
         }
         state.waiting.push(waiting);
         Ok(())
+    }
+
+    /// Runs calls, and notes how long that takes.
+    pub(crate) fn run<T>(&self, calls: impl FnOnce() -> T) -> T {
+        let begun = Instant::now();
+        self.state.lock().running_since = Some(begun);
+        let (result, took) = (calls(), begun.elapsed());
+        let mut state = self.state.lock();
+        state.running_since = None;
+        state.long_runs += if took > LONG_RUN { took } else { Duration::ZERO };
+        result
+    }
+
+    /// All the time that was granted for long runs so far. A command such as `FLUSHALL` takes as long as it takes, and that is no
+    /// reason to give up on it.
+    pub(crate) fn extra_time(&self) -> Duration {
+        let state = self.state.lock();
+        let running = state.running_since.map(|since| since.elapsed()).filter(|it| *it > LONG_RUN);
+        (state.long_runs + running.unwrap_or_default()) * EXTRA_TIME_FACTOR
     }
 
     /// Counts a call for the next batch. Returns how many came before it.

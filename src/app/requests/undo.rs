@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::domain::{Key, KeyedEntry, Part, Timestamp};
 
+use super::drafts::Drafts;
 use super::transaction::StoreTransaction;
 
 /// How everything was when a part began that can be undone.
@@ -11,7 +12,7 @@ pub(super) struct UndoPart {
     pub(super) written: usize,
     /// The last entry of then, if it was replaced.
     pub(super) replaced: Option<KeyedEntry>,
-    pub(super) written_bytes: u64,
+    pub(super) written_bytes: (u64, u64),
     pub(super) added: usize,
     pub(super) messages: usize,
 }
@@ -43,9 +44,7 @@ impl StoreTransaction<'_> {
             if let (Some(last), Some(was)) = (self.written.last_mut(), part.replaced) {
                 *last = was;
             }
-            self.by_key.clear();
-            self.indexed = 0;
-            self.lens.clear();
+            self.drafts = Drafts::default();
         }
         self.written_bytes = part.written_bytes;
         self.added.truncate(part.added);

@@ -93,5 +93,6 @@ impl LiveSettings {
 
 fn bounded(limits: RequestLimits) -> RequestLimits {
     let max_value_bytes = limits.max_value_bytes.min(MAX_VALUE_BYTES);
-    RequestLimits { max_value_bytes, ..limits }
+    let redis_max_value_bytes = limits.redis_max_value_bytes.min(MAX_VALUE_BYTES);
+    RequestLimits { max_value_bytes, redis_max_value_bytes, ..limits }
 }

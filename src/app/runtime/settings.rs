@@ -41,6 +41,8 @@ pub struct RequestLimits {
     pub request_timeout: Duration,
     /// See [`NodeSettings::max_value_bytes`].
     pub max_value_bytes: usize,
+    /// See [`NodeSettings::redis_max_value_bytes`].
+    pub redis_max_value_bytes: usize,
     /// See [`NodeSettings::max_memory`].
     pub max_memory: MemoryLimit,
 }
@@ -52,6 +54,7 @@ impl From<&NodeSettings> for RequestLimits {
             write_quorum: settings.write_quorum,
             request_timeout: settings.request_timeout,
             max_value_bytes: settings.max_value_bytes,
+            redis_max_value_bytes: settings.redis_max_value_bytes,
             max_memory: settings.max_memory,
         }
     }
@@ -79,6 +82,8 @@ pub struct NodeSettings {
     pub peer_timeout: Duration,
     /// Longest value, in bytes; at most [`MAX_VALUE_BYTES`](crate::domain::MAX_VALUE_BYTES).
     pub max_value_bytes: usize,
+    /// The same for the values and members that programs write, such as Redis commands.
+    pub redis_max_value_bytes: usize,
     /// The memory limit for the data. Writes of clients that make the data grow beyond it are refused.
     pub max_memory: MemoryLimit,
     /// How far ahead of this node's clock a version may be.
@@ -115,6 +120,7 @@ impl NodeSettings {
             request_timeout: Duration::from_secs(2),
             peer_timeout: Duration::from_secs(2),
             max_value_bytes: 1 << 20,
+            redis_max_value_bytes: crate::domain::MAX_VALUE_BYTES,
             max_memory: MemoryLimit::NONE,
             max_clock_drift: Duration::from_millis(500),
             max_hint_bytes: 64 << 20,

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use crate::domain::{BucketSet, Cursor, Key, KeyPage, Timestamp};
-use crate::ports::Store;
+use crate::app::replica::keyspace::Keyspace;
+use crate::domain::{BucketSet, KeyList};
 
 /// Where scans of all keys run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -21,90 +21,40 @@ pub enum StoreScans {
 }
 
 impl StoreScans {
-    /// The keys in these buckets, ordered by bucket. Cancel safe.
-    pub(crate) async fn keys_in(self, store: &Arc<dyn Store>, buckets: BucketSet) -> Vec<Key> {
-        self.walk(store, move |store| store.keys_in(&buckets)).await
+    /// See [`Keyspace::keys_in`]. Cancel safe.
+    pub(crate) async fn keys_in(self, store: &Arc<Keyspace>, buckets: BucketSet) -> KeyList {
+        self.run(store, move |store| store.keys_in(&buckets)).await
     }
 
-    /// Computes the digests of these buckets again. Returns how many were wrong. Cancel safe: a recount that
-    /// has begun continues.
-    pub(crate) async fn recount(self, store: &Arc<dyn Store>, buckets: BucketSet) -> u64 {
-        self.walk(store, move |store| store.recount(&buckets)).await
-    }
-
-    async fn walk<T: Default + Send + 'static>(
+    /// Runs a scan. Cancel safe: one that has begun continues.
+    pub(crate) async fn run<T: Default + Send + 'static>(
         self,
-        store: &Arc<dyn Store>,
-        walk: impl FnOnce(&dyn Store) -> T + Send + 'static,
+        store: &Arc<Keyspace>,
+        scan: impl FnOnce(&Keyspace) -> T + Send + 'static,
     ) -> T {
         match self {
             Self::Aside => {
                 let store = Arc::clone(store);
-                tokio::task::spawn_blocking(move || walk(store.as_ref())).await.unwrap_or_default()
+                tokio::task::spawn_blocking(move || scan(&store)).await.unwrap_or_default()
             }
             Self::InPlace => {
                 tokio::task::yield_now().await;
-                walk(store.as_ref())
+                scan(store)
             }
         }
     }
-
-    /// A page of live keys with this prefix: see [`KeyPage::fill`]. Cancel safe.
-    pub(crate) async fn list(
-        self,
-        store: &Arc<dyn Store>,
-        from: Cursor,
-        prefix: Vec<u8>,
-        (limit, now): (usize, Timestamp),
-    ) -> KeyPage {
-        self.walk(store, move |store| list(store, from, &prefix, (limit, now))).await
-    }
-
-    /// Drops what no member needs any more at this horizon. Returns the number of entries. Cancel safe: either all are
-    /// dropped, or none.
-    pub(crate) async fn forget(self, store: &Arc<dyn Store>, horizon: Timestamp) -> u64 {
-        self.walk(store, move |store| store.forget(horizon)).await
-    }
-}
-
-/// See [`StoreScans::list`].
-pub(crate) fn list(
-    store: &dyn Store,
-    from: Cursor,
-    prefix: &[u8],
-    (limit, now): (usize, Timestamp),
-) -> KeyPage {
-    KeyPage::fill(from, limit, |from, limit| store.list(from, prefix, limit, now))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ports::MockStore;
-
-    /// The threads on which the scans ran.
-    async fn walked_on(scans: StoreScans) -> [std::thread::ThreadId; 2] {
-        let (sender, on) = std::sync::mpsc::sync_channel(2);
-        let mut store = MockStore::new();
-        let looked = sender.clone();
-        store.expect_keys_in().returning(move |_| {
-            looked.send(std::thread::current().id()).unwrap();
-            vec![Key::new("k").unwrap()]
-        });
-        store.expect_forget().returning(move |_| {
-            sender.send(std::thread::current().id()).unwrap();
-            3
-        });
-        let store: Arc<dyn Store> = Arc::new(store);
-        assert_eq!(scans.keys_in(&store, BucketSet::all()).await, [Key::new("k").unwrap()]);
-        assert_eq!(scans.forget(&store, Timestamp::from_nanos(9)).await, 3);
-        [on.recv().unwrap(), on.recv().unwrap()]
-    }
+    use crate::adapters::dash_store::DashStore;
 
     #[tokio::test]
-    async fn a_walk_leaves_the_threads_that_serve_alone_unless_it_is_to_happen_in_place() {
-        let here = std::thread::current().id();
-        assert!(walked_on(StoreScans::Aside).await.iter().all(|thread| *thread != here));
-        assert_eq!(walked_on(StoreScans::InPlace).await, [here; 2]);
+    async fn a_scan_leaves_the_threads_that_serve_alone_unless_it_is_to_happen_in_place() {
+        let store = Arc::new(Keyspace::new(Arc::new(DashStore::new())));
+        let thread = |_: &Keyspace| Some(std::thread::current().id());
+        assert_ne!(StoreScans::Aside.run(&store, thread).await, thread(&store));
+        assert_eq!(StoreScans::InPlace.run(&store, thread).await, thread(&store));
     }
 }

@@ -96,7 +96,7 @@ async fn write_and_read(transport: &dyn PeerTransport, peer: &Peer) {
 
 async fn call_home(transport: &dyn PeerTransport, peer: &Peer, replica: &FakeReplica) {
     use ExpiryCondition::{Exists, HasExpiry, Later, NoExpiry, Sooner};
-    use Refusal::{ConditionFailed, NotANumber, OutOfRange, TooLong, TooManyMembers, WrongType};
+    use Refusal::{ConditionFailed, NotANumber, OutOfRange, TooLong, WrongType};
     let at = Timestamp::from_nanos;
     let seen = SeenEntries { own: at(1), lifetime: at(2), member: at(3), others: at(4) };
     let actions = [
@@ -123,7 +123,7 @@ async fn call_home(transport: &dyn PeerTransport, peer: &Peer, replica: &FakeRep
         written: vec![keyed("k", 10, None)],
         for_hooks: lally::ports::HookReport::default(),
     };
-    let answers = [WrongType, NotANumber, OutOfRange, ConditionFailed, TooManyMembers, TooLong]
+    let answers = [WrongType, NotANumber, OutOfRange, ConditionFailed, TooLong]
         .map(Err)
         .into_iter()
         .chain([Ok(done)])

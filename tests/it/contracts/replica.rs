@@ -8,15 +8,17 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lally::adapters::memory::MemoryStore;
+use lally::adapters::dash_store::DashStore;
+use lally::app::Keyspace;
+use lally::domain::Merged;
 use lally::domain::{
     Bucket, BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, Member,
     NodeId, Phase, ReadTarget, Summary, Timestamp, TraceContext,
 };
 use lally::ports::{
     Announcement, ApplyContext, ApplyError, Caller, Certification, ClientError, EntryChunk,
-    EntryStream, HandshakeError, Holdings, HomeAnswer, HomeCall, Merged, NotCertified, NotJoined,
-    Origin, PeerError, ProtocolRange, ReplicaApi, Store, WriteReply,
+    EntryStream, HandshakeError, Holdings, HomeAnswer, HomeCall, NotCertified, NotJoined, Origin,
+    PeerError, ProtocolRange, ReplicaApi, WriteReply,
 };
 use tokio::sync::watch;
 
@@ -38,7 +40,7 @@ pub type Packets = Box<dyn Fn(&[u8]) + Send + Sync>;
 pub struct FakeReplica {
     pub me: Member,
     pub cluster: String,
-    pub store: MemoryStore,
+    pub store: Keyspace,
     pub seen: Mutex<Seen>,
     /// Whether it gets on with what it was asked.
     open: watch::Sender<bool>,
@@ -81,7 +83,7 @@ impl FakeReplica {
         Arc::new(Self {
             me: member(id, Phase::Joined),
             cluster: cluster.to_owned(),
-            store: MemoryStore::new(),
+            store: Keyspace::new(Arc::new(DashStore::new())),
             seen: Mutex::default(),
             open: watch::Sender::new(true),
             begun: watch::Sender::new(0),
@@ -134,9 +136,11 @@ impl FakeReplica {
         if let Some(why) = self.rejects.lock().unwrap().clone() {
             return Err(why);
         }
-        self.seen.lock().unwrap().applied.push((write.clone(), origin));
-        Ok(match self.store.merge(write) {
-            Merged::Applied { previous } => WriteReply::Applied { previous: previous.own },
+        let previous = self.store.get(&write.key);
+        let merged = self.store.merge(&write);
+        self.seen.lock().unwrap().applied.push((write, origin));
+        Ok(match merged {
+            Merged::Applied { .. } => WriteReply::Applied { previous },
             Merged::Unchanged => WriteReply::Applied { previous: None },
             Merged::Superseded { by } => WriteReply::Superseded { by },
         })
@@ -198,7 +202,7 @@ impl ReplicaApi for FakeReplica {
 
     fn level_digests(&self, level: &DigestLevel) -> Vec<u64> {
         self.seen.lock().unwrap().digests += 1;
-        level.of(&self.store.bucket_digests())
+        self.store.level_digests(level)
     }
 
     async fn pull(&self, buckets: BucketSet) -> Box<dyn EntryStream> {
@@ -206,7 +210,7 @@ impl ReplicaApi for FakeReplica {
         self.seen.lock().unwrap().pulled.push(buckets.clone());
         let mut chunks = std::mem::take(&mut *self.stream.lock().unwrap());
         if chunks.is_empty() {
-            chunks = chunks_of(&self.store, self.store.keys_in(&buckets));
+            chunks = chunks_of(&self.store, self.store.keys_in(&buckets).collect());
         }
         Box::new(Chunks(chunks.into_iter()))
     }
@@ -214,7 +218,7 @@ impl ReplicaApi for FakeReplica {
     async fn summaries(&self, buckets: BucketSet) -> Box<dyn EntryStream<Summary>> {
         self.gate().await;
         self.seen.lock().unwrap().summed_up.push(buckets.clone());
-        let chunks = chunks_of(&self.store, self.store.keys_in(&buckets));
+        let chunks = chunks_of(&self.store, self.store.keys_in(&buckets).collect());
         let summed_up = |chunk: EntryChunk| EntryChunk {
             entries: chunk.entries.into_iter().map(|e| Summary::of(e.key, &e.entry)).collect(),
             complete_through: chunk.complete_through,
@@ -288,7 +292,7 @@ pub fn member(id: u64, phase: Phase) -> Member {
 }
 
 /// The entries of some keys, by bucket, 256 KiB or a hundred at a time.
-fn chunks_of(store: &MemoryStore, keys: Vec<Key>) -> Vec<Result<EntryChunk, PeerError>> {
+fn chunks_of(store: &Keyspace, keys: Vec<Key>) -> Vec<Result<EntryChunk, PeerError>> {
     let mut chunks = Vec::new();
     let (mut chunk, mut bytes) = (EntryChunk { entries: Vec::new(), complete_through: None }, 0);
     let mut keys = keys.into_iter().peekable();
@@ -297,10 +301,11 @@ fn chunks_of(store: &MemoryStore, keys: Vec<Key>) -> Vec<Result<EntryChunk, Peer
         if keys.peek().map(Bucket::of) != Some(bucket) {
             chunk.complete_through = Some(bucket);
         }
-        let keyed = KeyedEntry::new(key.clone(), store.get(&key).unwrap());
-        bytes += keyed.payload_bytes();
-        chunk.entries.push(keyed);
-        if bytes >= 256 * 1_024 || chunk.entries.len() == 100 {
+        for keyed in store.read(&key).into_keyed(&key) {
+            bytes += keyed.payload_bytes();
+            chunk.entries.push(keyed);
+        }
+        if bytes >= 256 * 1_024 || chunk.entries.len() >= 100 {
             let next = EntryChunk { entries: Vec::new(), complete_through: None };
             chunks.push(Ok(std::mem::replace(&mut chunk, next)));
             bytes = 0;

@@ -16,7 +16,7 @@ use lally::domain::{
 };
 use lally::ports::{
     ApplyError, Certification, EntryChunk, HandshakeError, LogError, MAX_FETCHED, NotJoined,
-    Origin, Peer, PeerCall, PeerError, PeerTransport, ProtocolRange, Store, WriteReply,
+    Origin, Peer, PeerCall, PeerError, PeerTransport, ProtocolRange, WriteReply,
 };
 use tokio::time::Instant;
 
@@ -97,7 +97,7 @@ async fn a_read_brings_the_copy_as_it_is_held(network: &dyn Network) {
         keys.push(write.key.clone());
         let before = transport.read(&peer, write.key.clone().into(), LONG.into()).await;
         assert!(before == Ok(replica.store.read(&write.key)), "{:?}", write.key);
-        replica.store.merge(write.clone());
+        replica.store.merge(&write);
         let copy = transport.read(&peer, write.key.clone().into(), LONG.into()).await;
         assert!(copy == Ok(replica.store.read(&write.key)), "{:?}", write.key);
     }
@@ -125,13 +125,15 @@ async fn digests_arrive_as_they_are(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for write in std::iter::once(keyed("k", 1, None)).chain(many_entries(2_000)) {
-        replica.store.merge(write);
+        replica.store.merge(&write);
     }
     assert_eq!(transport.digest(&peer, LONG).await, Ok(replica.store.digest()));
+    let held = replica.store.keys_in(&BucketSet::all()).next().unwrap();
+    let slices = DigestLevel::SlicesOf(lally::domain::Partition::of(held.as_bytes()));
     let some = DigestLevel::BucketsOf(vec![Group::new(0), Group::new(7), Group::new(255)]);
-    for level in [DigestLevel::Groups, some, DigestLevel::BucketsOf(Vec::new())] {
+    for level in [DigestLevel::Groups, some, DigestLevel::BucketsOf(Vec::new()), slices] {
         let digests = transport.level_digests(&peer, level.clone(), LONG).await;
-        assert!(digests == Ok(level.of(&replica.store.bucket_digests())), "{level:?}");
+        assert!(digests == Ok(replica.store.level_digests(&level)), "{level:?}");
     }
 }
 
@@ -148,7 +150,7 @@ async fn a_pull_brings_exactly_the_entries_of_its_buckets_by_bucket(network: &dy
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for write in many_entries(2_500).chain(every_kind_of_entry()) {
-        replica.store.merge(write);
+        replica.store.merge(&write);
     }
     let mut some = BucketSet::none();
     for number in (0..=u16::MAX).step_by(3) {
@@ -168,7 +170,6 @@ async fn a_pull_brings_exactly_the_entries_of_its_buckets_by_bucket(network: &dy
         let expected: Vec<_> = replica
             .store
             .keys_in(&asked)
-            .into_iter()
             .map(|key| KeyedEntry::new(key.clone(), replica.store.get(&key).unwrap()))
             .collect();
         assert!(found == expected, "{} for {}", found.len(), expected.len());
@@ -197,7 +198,7 @@ async fn summaries_are_of_exactly_the_entries_of_their_buckets_by_bucket(network
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for write in many_entries(2_500).chain(every_kind_of_entry()) {
-        replica.store.merge(write);
+        replica.store.merge(&write);
     }
     let mut some = BucketSet::none();
     for number in (0..=u16::MAX).step_by(3) {
@@ -212,7 +213,7 @@ async fn summaries_are_of_exactly_the_entries_of_their_buckets_by_bucket(network
             found.extend(entries);
             complete = complete.max(complete_through);
         }
-        let keys = replica.store.keys_in(&asked).into_iter();
+        let keys = replica.store.keys_in(&asked);
         let expected: Vec<_> =
             keys.map(|key| Summary::of(key.clone(), &replica.store.get(&key).unwrap())).collect();
         assert!(found == expected, "{} for {}", found.len(), expected.len());
@@ -225,12 +226,16 @@ async fn a_fetch_brings_the_entries_of_its_keys_that_are_held(network: &dyn Netw
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for write in every_kind_of_entry() {
-        replica.store.merge(write);
+        replica.store.merge(&write);
     }
-    let mut held = replica.store.keys_in(&BucketSet::all());
+    let mut held: Vec<_> = replica.store.keys_in(&BucketSet::all()).collect();
     held.sort();
     let most: Vec<_> = (0..MAX_FETCHED.0).map(|n| key(&format!("absent-{n:050}"))).collect();
-    for (asked, held) in [(Vec::new(), Vec::new()), (held.clone(), held), (most, Vec::new())] {
+    let long = vec![key("set").with_member(vec![b'm'; 3 << 20]).unwrap()];
+    replica.store.merge(&KeyedEntry::new(long[0].clone(), keyed("set", 1, Some("v")).entry));
+    for (asked, held) in
+        [(Vec::new(), Vec::new()), (held.clone(), held), (most, Vec::new()), (long.clone(), long)]
+    {
         let mut stream = transport.fetch(&peer, asked.clone()).await.unwrap();
         let (mut found, mut complete) = (Vec::new(), None);
         while let Some(chunk) = next(stream.as_mut()).await {
@@ -253,7 +258,7 @@ async fn a_push_is_applied_as_it_was_sent(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     // Older than what the peer holds: that is no failure.
-    replica.store.merge(keyed("k", 9, Some("newer")));
+    replica.store.merge(&keyed("k", 9, Some("newer")));
     let writes: Vec<_> = std::iter::once(keyed("k", 1, Some("older")))
         .chain(many_entries(2_500))
         .chain(every_kind_of_entry())
@@ -568,7 +573,7 @@ async fn a_thousand_calls_at_once_each_get_their_own_answer(network: &dyn Networ
         // Every other write is too old.
         let text = format!("value-{number}");
         let time = if number % 2 == 0 { number } else { number + 10_000 };
-        replica.store.merge(keyed(&format!("key-{number}"), time, Some(&text)));
+        replica.store.merge(&keyed(&format!("key-{number}"), time, Some(&text)));
     }
     replica.hang();
     let write = async |number: u64| {

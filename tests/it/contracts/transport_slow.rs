@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lally::adapters::grpc::{Dial, GrpcOptions, GrpcPeers, ServerOptions, serve_connections};
 use lally::domain::{BucketSet, NodeId};
-use lally::ports::{Peer, PeerTransport, Store};
+use lally::ports::{Peer, PeerTransport};
 use std::io;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split};
@@ -71,7 +71,7 @@ async fn a_large_value_is_pulled_over_a_slow_link_without_a_long_silence() {
     let peer = Peer { id: replica.me.id, addr: "node-2:1".into() };
     let value = "v".repeat(MIB);
     for name in ["a", "b"] {
-        replica.store.merge(keyed(name, 1, Some(&value)));
+        replica.store.merge(&keyed(name, 1, Some(&value)));
     }
     let transport = behind_a_slow_link(&replica, &tasks);
     let began = Instant::now();

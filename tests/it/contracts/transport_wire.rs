@@ -15,7 +15,7 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use lally::adapters::grpc::{GrpcOptions, GrpcPeers};
 use lally::domain::{BUCKETS, BucketSet, DigestLevel, GROUPS, Group, NodeId, Phase};
-use lally::ports::{Origin, Peer, PeerError, PeerTransport, Store, WriteReply};
+use lally::ports::{Origin, Peer, PeerError, PeerTransport, WriteReply};
 use tokio::net::{TcpListener as AsyncListener, TcpStream as AsyncStream};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -43,6 +43,9 @@ mod wire {
 
 use wire::peer_client::PeerClient;
 use wire::{reply, request};
+
+/// The stored form of a member, which ends in the length of its key.
+const CUT_KEY: &[u8] = b"\x01\x00";
 
 #[tokio::test]
 async fn an_answer_to_something_else_is_a_breach_of_the_protocol() {
@@ -223,8 +226,8 @@ async fn a_pull_ends_with_the_first_chunk_that_breaks_the_protocol() {
         ..wire::Chunk::default()
     };
     let bad = [
-        entry(b"", b"v"),
-        entry(&[b'k'; 1_025], b"v"),
+        entry(CUT_KEY, b"v"),
+        entry(&vec![b'k'; 70_000], b"v"),
         entry(b"k", b"\xff"),
         wire::Chunk { complete_through: Some(65_536), ..wire::Chunk::default() },
         part(u64::MAX, b"x"),
@@ -255,8 +258,8 @@ async fn a_summary_that_makes_no_sense_ends_the_stream() {
         ..wire::SummaryChunk::default()
     };
     let bad = [
-        summary(b""),
-        summary(&[b'k'; 1_025]),
+        summary(CUT_KEY),
+        summary(&vec![b'k'; 70_000]),
         wire::SummaryChunk { complete_through: Some(65_536), ..wire::SummaryChunk::default() },
     ];
     let liar = Liar::answering(|_| Vec::new());
@@ -320,14 +323,14 @@ async fn a_request_that_is_malformed_is_rejected_and_those_beside_it_are_served(
     let read = |key: &'static [u8]| {
         Some(request::Kind::Read(wire::Read { key: Bytes::from_static(key), members: None }))
     };
-    let too_large = vec![b'v'; (16 << 20) + 1];
+    let too_large = vec![b'v'; (64 << 20) + 1];
     let kinds = [
         write(b"good", b"v"),
         None,
-        write(b"", b"v"),
-        write(&[b'k'; 1_025], b"v"),
+        write(CUT_KEY, b"v"),
+        write(&vec![b'k'; 70_000], b"v"),
         write(b"k", b"\xff"),
-        read(b""),
+        read(CUT_KEY),
         read(b"absent"),
     ];
     // A trace that is none is passed over.
@@ -362,7 +365,7 @@ async fn parts_that_do_not_fit_together_end_the_stream_and_nothing_else() {
     let empty = wire::RequestBatch::default;
     for parts in [
         vec![part(u64::MAX, b"x")],
-        vec![part((17 << 20) + 1, b"x")],
+        vec![part((257 << 20) + 1, b"x")],
         vec![part(2, b"xyz")],
         vec![part(0, b"")],
         vec![part(9, b"x"), part(8, b"x")],
@@ -407,7 +410,10 @@ async fn a_call_without_a_handshake_or_with_a_foreign_one_is_refused_and_not_ser
                 .map(drop),
             client.pull(with(shake(), pull.clone())).await.map(drop),
             client.summaries(with(shake(), pull)).await.map(drop),
-            client.fetch(with(shake(), wire::FetchRequest::default())).await.map(drop),
+            client
+                .fetch(with(shake(), tokio_stream::once(wire::FetchRequest::default())))
+                .await
+                .map(drop),
             client.push(with(shake(), stream::iter([chunk]))).await.map(drop),
             client.gossip(with(shake(), packets)).await.map(drop),
         ];
@@ -436,16 +442,18 @@ async fn a_malformed_announcement_pull_or_push_is_refused_and_changes_nothing() 
         let refused = client.summaries(with(shake(), pull)).await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument);
     }
-    for keys in [vec![Bytes::new()], vec![vec![b'k'; 1_025].into()]] {
-        let fetch = wire::FetchRequest { keys };
+    for keys in [vec![CUT_KEY.into()], vec![vec![b'k'; 70_000].into()]] {
+        let fetch = tokio_stream::once(wire::FetchRequest { keys, fragment: None });
         let refused = client.fetch(with(shake(), fetch)).await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument);
     }
-    let too_many = wire::FetchRequest { keys: vec!["k".into(); 4_097] };
+    let too_many =
+        tokio_stream::once(wire::FetchRequest { keys: vec!["k".into(); 4_097], fragment: None });
     let refused = client.fetch(with(shake(), too_many)).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
-    let entry = |key: &'static str| wire::Entry { key: key.into(), ..wire::Entry::default() };
-    let chunk = wire::Chunk { entries: vec![entry("k"), entry("")], ..wire::Chunk::default() };
+    let entry = |key: &'static [u8]| wire::Entry { key: key.into(), ..wire::Entry::default() };
+    let chunk =
+        wire::Chunk { entries: vec![entry(b"k"), entry(CUT_KEY)], ..wire::Chunk::default() };
     let refused = client.push(with(shake(), stream::iter([chunk]))).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     let packet = wire::GossipPacket { packet: vec![0; 64 * 1_024 + 1].into() };
@@ -710,7 +718,7 @@ impl wire::peer_server::Peer for Liar {
 
     async fn fetch(
         &self,
-        _request: Request<wire::FetchRequest>,
+        _request: Request<Streaming<wire::FetchRequest>>,
     ) -> Result<Response<Self::FetchStream>, Status> {
         Err(Status::unimplemented("not asked here"))
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
 use lally::domain::{Key, Liveness, MemberState, Value};
-use lally::ports::{ExpiryCondition, Store};
+use lally::ports::ExpiryCondition;
 
 use super::nodes::{Disk, EPOCH, Running, equal, eventually, named, three, with_quorum};
 

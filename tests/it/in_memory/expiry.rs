@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
 use lally::domain::Value;
-use lally::ports::{ExpiryCondition, RequestOptions, Store};
+use lally::ports::{ExpiryCondition, RequestOptions};
 
 use super::forgetting::{forgotten, three};
 use super::nodes::{

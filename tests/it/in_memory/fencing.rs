@@ -14,7 +14,7 @@ use lally::domain::{
 use lally::ports::{
     Announcement, ApplyContext, ApplyError, Caller, Certification, ClientError, Clock, EntryStream,
     HandshakeError, Holdings, HomeAnswer, HomeCall, NotCertified, NotJoined, Origin, ReplicaApi,
-    Store, WriteReply,
+    WriteReply,
 };
 
 use super::nodes::{Disk, Running, equal, eventually, named, three_on};

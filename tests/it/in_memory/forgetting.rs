@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
 use lally::domain::{Entry, KeyedEntry, Liveness, MemberState};
-use lally::ports::{Origin, Store, Verdict, WriteReply};
+use lally::ports::{Origin, Verdict, WriteReply};
 
 use super::nodes::{Disk, Running, equal, eventually, named, three_on};
 

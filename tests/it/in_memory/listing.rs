@@ -2,23 +2,24 @@
 //!
 //! By default there are few keys, and only what is listed is judged. `make expiry` takes 10,000,000.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lally::adapters::table_store::TableStore;
+use lally::adapters::dash_store::DashStore;
+use lally::app::Keyspace;
 use lally::domain::{Cursor, Entry, Key, KeyedEntry, NodeId, Timestamp, Value, Version};
-use lally::ports::Store;
 
 use crate::results;
 
 const ROUNDS: usize = 1_000;
 
 /// The middle of the times that pages take, from places all over the store.
-fn page(store: &TableStore, starts: &[Cursor], limit: usize) -> Duration {
+fn page(store: &Keyspace, starts: &[Cursor], limit: usize) -> Duration {
     let mut times: Vec<_> = (0..ROUNDS)
         .map(|round| {
             let began = Instant::now();
             let page =
-                store.list(starts[round * 7_919 % starts.len()], b"", limit, Timestamp::ZERO);
+                store.list(None, starts[round * 7_919 % starts.len()], b"", limit, Timestamp::ZERO);
             let took = began.elapsed();
             drop(page);
             took
@@ -31,18 +32,18 @@ fn page(store: &TableStore, starts: &[Cursor], limit: usize) -> Duration {
 #[test]
 fn a_listing_finds_every_key_once_and_rare_ones_among_many() {
     let keys = results::from_env("LALLY_TEST_LISTED").unwrap_or(50_000_u32);
-    let store = TableStore::new();
+    let store = Keyspace::new(Arc::new(DashStore::new()));
     for number in 0..keys {
         // One key in ten thousand is rare.
         let kind = if number % 10_000 == 7 { "rare" } else { "key" };
         let version = Version::new(Timestamp::from_nanos(1), NodeId::new(1));
         let entry = Entry::live(version, Value::new("v"));
-        store.merge(KeyedEntry::new(Key::new(format!("{kind}-{number:012}")).unwrap(), entry));
+        store.merge(&KeyedEntry::new(Key::new(format!("{kind}-{number:012}")).unwrap(), entry));
     }
     let (mut starts, mut found, mut next) = (Vec::new(), 0, Some(Cursor::default()));
     while let Some(from) = next {
         starts.push(from);
-        let page = store.list(from, b"", 1_000, Timestamp::ZERO);
+        let page = store.list(None, from, b"", 1_000, Timestamp::ZERO);
         found += page.keys.len();
         next = page.next;
     }
@@ -50,7 +51,7 @@ fn a_listing_finds_every_key_once_and_rare_ones_among_many() {
     let began = Instant::now();
     let (mut rare, mut next) = (0, Some(Cursor::default()));
     while let Some(from) = next {
-        let page = store.list(from, b"rare-", 1_000, Timestamp::ZERO);
+        let page = store.list(None, from, b"rare-", 1_000, Timestamp::ZERO);
         rare += page.keys.len();
         next = page.next;
     }

@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use lally::adapters::dash_store::DashStore;
 use lally::adapters::memory::{
-    MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, MemoryStore, TrustingDetector,
+    MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
 };
+use lally::app::Keyspace;
 use lally::app::{Identity, Node, NodeParts, NodeSettings};
 use lally::domain::{
     Digest, Entry, Key, Liveness, LocalData, MemberState, NodeId, QuorumSpec, Start, Timestamp,
     Value,
 };
-use lally::ports::{
-    Answer, ClientApi, ClientError, Clock, MetadataStore, OpLog, RequestOptions, Store,
-};
+use lally::ports::{Answer, ClientApi, ClientError, Clock, MetadataStore, OpLog, RequestOptions};
 use tokio::time::Instant;
 
 /// Wall time of every node at the start.
@@ -73,7 +73,7 @@ impl Clock for Passing {
 /// A running node.
 pub struct Running {
     pub node: Node,
-    pub store: Arc<MemoryStore>,
+    pub store: Arc<Keyspace>,
     pub detector: Arc<TrustingDetector>,
     pub quarantine: Arc<MemoryQuarantine>,
     pub clock: Arc<Passing>,
@@ -164,13 +164,12 @@ impl Disk {
         (settings.tombstone_grace, settings.max_absence) = (self.grace, self.max_absence);
         let knows_others = !settings.seeds.is_empty() || !metadata.members.is_empty();
         let start = Start::decide(last_phase, data, knows_others);
-        let store = Arc::new(MemoryStore::new());
         let detector = Arc::new(TrustingDetector::new());
         let quarantine = Arc::new(MemoryQuarantine::default());
         let clock =
             Arc::new(Passing { epoch: self.wall, since: self.since, ahead_ns: AtomicI64::new(0) });
         let parts = NodeParts {
-            store: Arc::clone(&store) as _,
+            store: Arc::new(DashStore::new()),
             log: Arc::new(self.log.reopen()),
             transport: network.transport(&self.addr, cluster),
             detector: Arc::clone(&detector) as _,
@@ -183,6 +182,7 @@ impl Disk {
         node.replay().await.unwrap();
         network.attach(&self.addr, metadata.id, cluster, node.replica_api());
         node.start();
+        let store = Arc::clone(node.keyspace());
         Running { node, store, detector, quarantine, clock }
     }
 }

@@ -6,10 +6,11 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lally::adapters::dash_store::DashStore;
 use lally::adapters::memory::{
-    ManualClock, MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, MemoryStore,
-    TrustingDetector,
+    ManualClock, MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
 };
+use lally::app::Keyspace;
 use lally::app::{Identity, Node, NodeParts, NodeSettings};
 use lally::domain::{
     Bucket, BucketSet, ClockReading, Digest, DigestLevel, Entry, Key, KeyState, KeyedEntry,
@@ -17,7 +18,7 @@ use lally::domain::{
 };
 use lally::ports::{
     Announcement, Certification, EntryChunk, EntryStream, HomeAnswer, HomeCall, LogRecord, OpLog,
-    Peer, PeerCall, PeerError, PeerStats, PeerTransport, Refusal, Store, WriteReply,
+    Peer, PeerCall, PeerError, PeerStats, PeerTransport, Refusal, WriteReply,
 };
 
 use super::nodes::{EPOCH, eventually};
@@ -208,7 +209,7 @@ async fn start(
     traffic: &Arc<Traffic>,
     id: u64,
     entries: impl Iterator<Item = KeyedEntry>,
-) -> (Node, Arc<MemoryStore>) {
+) -> (Node, Arc<Keyspace>) {
     let addr = format!("node-{id}:1");
     let log = MemoryLog::default();
     log.replay(Box::new(drop)).await.unwrap();
@@ -221,10 +222,9 @@ async fn start(
         settings.seeds = vec!["node-1:1".into()];
     }
     let start = Start::decide(last_phase, LocalData::All, id > 1);
-    let store = Arc::new(MemoryStore::new());
     let inner = network.transport(&addr, "lally");
     let parts = NodeParts {
-        store: Arc::clone(&store) as _,
+        store: Arc::new(DashStore::new()),
         log: Arc::new(log.reopen()),
         transport: Arc::new(Counted { inner, traffic: Arc::clone(traffic) }),
         detector: Arc::new(TrustingDetector::new()),
@@ -237,6 +237,7 @@ async fn start(
     node.replay().await.unwrap();
     network.attach(&addr, kept.id, "lally", node.replica_api());
     node.start();
+    let store = Arc::clone(node.keyspace());
     (node, store)
 }
 
@@ -347,6 +348,17 @@ async fn what_two_nodes_exchange_follows_what_differs_and_not_what_they_hold() {
     let bound = digests + rounds * 2 * 8_192 + DIFFERING * (a_bucket + 16 + 140);
     assert!(sent(&counts) <= bound, "{} > {bound}: {counts:?}", sent(&counts));
     assert!(calls(&counts) <= 20, "{counts:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_many_keys_under_one_tag_only_those_near_a_difference_are_compared() {
+    let tagged = |number, age| {
+        let KeyedEntry { key, entry } = entry(number, age);
+        KeyedEntry::new(Key::new(format!("{{tag}}{key}")).unwrap(), entry)
+    };
+    let counts = exchanged(17_000, 30, tagged).await;
+    // All summaries of the 16 buckets would take 700 KB.
+    assert!(sent(&counts) < 160_000, "{counts:?}");
 }
 
 /// Of the values in a bucket, about fifteen here, only the one that differs travels.

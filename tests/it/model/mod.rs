@@ -2,9 +2,7 @@
 //! free what has expired at different times, restart, lose the end of their logs, are cut off, and forget removals. The
 //! merges, the fence and the choice of shares are those of the product.
 //!
-//! `LALLY_TEST_MODEL=100000 cargo test --release --test it -- model` runs more seeds of each mix. Some of those fail.
-//! `docs/consistency.md` describes two causes under "Expiry". The checks also report a lost value that comes back, or that
-//! stays lost.
+//! `LALLY_TEST_MODEL=40000 cargo test --release --test it -- model` runs more seeds of each mix.
 
 mod node;
 mod rules;
@@ -20,13 +18,16 @@ fn seeds() -> u64 {
     seeds.map_or(100, |seeds| seeds.parse().expect("LALLY_TEST_MODEL: a number of seeds"))
 }
 
-/// Runs many seeds. The first one that fails is named.
+/// Runs many seeds. Those that fail are named, and the story of the shortest is told.
 #[track_caller]
 fn holds(ops: &[Op], is_like_redis: bool) {
-    for seed in 0..seeds() {
-        if let Err(failed) = World::new(seed, ops, is_like_redis).run() {
-            panic!("seed {seed}: {failed}");
-        }
+    let run = |seed, tells| World::new(seed, ops, is_like_redis).run(tells);
+    let failed: Vec<_> =
+        (0..seeds()).filter_map(|seed| Some((seed, run(seed, false).err()?))).collect();
+    if let Some((seed, _)) =
+        failed.iter().min_by_key(|(seed, _)| World::new(*seed, ops, is_like_redis).draw_steps())
+    {
+        panic!("seed {seed}: {:?}; all that fail: {failed:?}", run(*seed, true));
     }
 }
 

@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lally::domain::data::KEPT_NS;
+use lally::domain::data::counter::Increment;
 use lally::domain::{
-    Arrival, Entry, Fingerprint, Key, KeyChange, KeyState, KeyedEntry, NodeId, Part, Timestamp,
-    Value, Version,
+    Arrival, Editor, Entry, Fingerprint, Key, KeyChange, KeyHash, KeyState, KeyedEntry, NodeId,
+    Part, ShareId, Timestamp, Value, Version,
 };
-
-/// How long the value of an expired key is kept (see `app/replica/expiry.rs`).
-const KEPT_NS: u64 = 15 * SECOND;
 
 pub const SECOND: u64 = 1_000_000_000;
 
@@ -30,6 +29,8 @@ pub enum Record {
 #[derive(Debug, Clone)]
 pub struct Node {
     pub id: u64,
+    pub record: lally::domain::Record,
+    /// All entries of the record.
     pub state: KeyState,
     pub log: Vec<Record>,
     pub horizon: Timestamp,
@@ -44,7 +45,15 @@ pub type Register = (Key, bool);
 impl Node {
     pub fn new(id: u64) -> Self {
         let (state, log) = (KeyState::default(), Vec::new());
-        Self { id, state, log, horizon: Timestamp::ZERO, clock: 0, since: 0 }
+        Self {
+            id,
+            record: lally::domain::Record::new(b"k"),
+            state,
+            log,
+            horizon: Timestamp::ZERO,
+            clock: 0,
+            since: 0,
+        }
     }
 
     pub fn stamp(&mut self, wall: u64) -> Version {
@@ -58,11 +67,11 @@ impl Node {
         entries.map(|held| ((held.key, held.entry.part() == Part::Own), held.entry)).collect()
     }
 
-    /// Stores an entry, as a client's write or in a replay.
+    /// Stores an entry, as a client's write.
     pub fn store(&mut self, write: KeyedEntry) {
         self.clock = self.clock.max(write.entry.version.timestamp.as_nanos());
-        self.log.push(Record::Write(write.clone()));
-        self.state = std::mem::take(&mut self.state).after(write);
+        self.edit(|editor| editor.merge(&write));
+        self.log.push(Record::Write(write));
     }
 
     /// Takes an entry from another node.
@@ -90,22 +99,31 @@ impl Node {
         }
     }
 
+    fn edit<T>(&mut self, change: impl FnOnce(&mut Editor<'_>) -> T) {
+        self.record.edit(KeyHash::of(&key()), change);
+        self.state = self.record.to_state();
+    }
+
     fn change(&mut self, change: &KeyChange) {
-        if let Some(changed) = self.state.changed(change) {
-            self.state = changed;
-        }
+        self.edit(|editor| editor.change(&key(), change));
+    }
+
+    /// The share and the entry with which this node adds to the counter.
+    pub fn increment(&self, version: Version, by: i64) -> KeyedEntry {
+        let (node, now) = (version.node, version.timestamp);
+        let next =
+            Increment::of(Some(&self.record), None, by, (node, at(self.since)), now).unwrap();
+        let share = key().with_share(next.share.unwrap_or(ShareId { node, begun: now }));
+        KeyedEntry::new(share, Entry::live(version, Value::sum(next.sum)))
     }
 
     fn expunge(&mut self, part: Key, version: Version) {
-        if part.is_part() {
-            self.state.parts.retain(|held, entry| *held != part || entry.version != version);
-        } else {
-            self.change(&KeyChange::Expunge(version));
-        }
+        self.edit(|editor| editor.change(&part, &KeyChange::Expunge(version)));
         self.log.push(Record::Expunged(part, version));
     }
 
     pub fn free(&mut self, wall: u64) {
+        self.change(&KeyChange::End { now: at(wall) });
         self.change(&KeyChange::Free { through: at(wall.saturating_sub(KEPT_NS)) });
     }
 
@@ -116,17 +134,21 @@ impl Node {
     }
 
     fn forget(&mut self) {
-        self.state = std::mem::take(&mut self.state).after_horizon(self.horizon);
+        let horizon = self.horizon;
+        self.edit(|editor| editor.forget(horizon));
     }
 
     /// Starts again with what the log has.
     pub fn restart(&mut self) {
-        self.state = KeyState::default();
-        for record in std::mem::take(&mut self.log) {
+        (self.record, self.state) = (lally::domain::Record::new(b"k"), KeyState::default());
+        let mut horizon = Timestamp::ZERO;
+        for record in self.log.clone() {
             match record {
-                Record::Write(write) => self.store(write),
-                Record::Expunged(part, version) => self.expunge(part, version),
-                Record::Horizon(horizon) => self.log.push(Record::Horizon(horizon)),
+                Record::Write(write) => self.edit(|editor| editor.replay(&write, horizon)),
+                Record::Expunged(part, version) => {
+                    self.edit(|editor| editor.change(&part, &KeyChange::Expunge(version)));
+                }
+                Record::Horizon(logged) => horizon = logged,
             }
         }
         self.forget();
@@ -165,12 +187,12 @@ impl Node {
 
     /// Increments that a reader finds, each by its number.
     pub fn counted(&self, now: Timestamp) -> Result<BTreeSet<u32>, &'static str> {
-        let found = self.state.found(&key(), || now);
+        let found = self.record.found(None, now);
         increments(found.and_then(|found| found.value.as_number()).unwrap_or_default())
     }
 
     pub fn is_alive(&self, now: Timestamp) -> bool {
-        self.state.found(&key(), || now).is_some() || !self.state.members(now).is_empty()
+        self.record.key_type(now).is_some()
     }
 
     /// The members that a reader finds, and the own entry, by version.
@@ -179,6 +201,50 @@ impl Node {
         let members = members.map(|(member, _)| (self.state.parts[&member].version, member));
         let own = self.state.live(|| now).map(|own| (own.version, key()));
         members.chain(own).map(|(version, key)| (key, version)).collect()
+    }
+
+    /// The keys and parts whose values are lost.
+    pub fn lost(&self) -> Vec<(Key, Version)> {
+        let held = self
+            .registers()
+            .into_iter()
+            .filter(|(_, entry)| entry.value().is_some_and(Value::is_lost));
+        held.map(|((part, _), entry)| (part, entry.version)).collect()
+    }
+
+    pub fn awaits_lost_value(&self, now: Timestamp) -> bool {
+        self.lost().iter().any(|(_, version)| self.record.life().includes(version.timestamp, now))
+    }
+
+    pub fn leave_out(&mut self, entries: &[(Key, Version)]) {
+        for (part, version) in entries {
+            self.expunge(part.clone(), *version);
+        }
+    }
+
+    /// Its horizon and its entries, with times in seconds.
+    pub fn describe(&self) -> String {
+        let time = |at: Timestamp| format!("{}.{}", at.as_nanos() / SECOND, at.as_nanos() % SECOND);
+        let entries = self.registers().into_iter().map(|((part, is_own), entry)| {
+            let name = match (part.member(), part.share()) {
+                (Some(name), _) => String::from_utf8_lossy(name).into(),
+                (_, Some(share)) => format!("share({})", time(share.begun)),
+                _ if is_own => "own".into(),
+                _ => format!(
+                    "life({})",
+                    entry.value().and_then(Value::after).map(time).unwrap_or_default()
+                ),
+            };
+            let state = match entry.value() {
+                None => " removed",
+                Some(value) if value.is_lost() => " lost",
+                Some(value) if value.is_freed() => " freed",
+                Some(_) => "",
+            };
+            let until = entry.until().map(|until| format!("..{}", time(until))).unwrap_or_default();
+            format!("{name}@{}{until}{state}", time(entry.version.timestamp))
+        });
+        format!("h={} {}", time(self.horizon), entries.collect::<Vec<_>>().join(", "))
     }
 
     /// The digest of each register.

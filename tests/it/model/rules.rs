@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lally::domain::{Entry, Key, KeyedEntry, ShareId, Value};
+use lally::domain::{Entry, Key, KeyedEntry, Value};
 
 use super::node::{Node, SECOND, at, key, sync};
 
@@ -21,22 +21,15 @@ fn write(node: &mut Node, second: u64, key: Key, value: Option<Value>) -> KeyedE
 
 /// As `/expire` does.
 fn expire(node: &mut Node, second: u64, until: Option<u64>) -> KeyedEntry {
-    let (now, state) = (at(second * SECOND), &node.state);
-    let after = state.life_before(now, node.horizon, || state.oldest(now));
     let until = until.map(|until| at(until * SECOND));
-    write(node, second, key(), Some(Value::later_lifetime(after, until)))
+    let lifetime = node.record.lifetime(until, at(second * SECOND), node.horizon);
+    write(node, second, key(), Some(lifetime))
 }
 
 /// As `/increment` does. The number of the increment is a digit of the sum.
 fn increment(node: &mut Node, second: u64, number: u32) -> KeyedEntry {
     let version = node.stamp(second * SECOND);
-    let mine = (version.node, at(node.since));
-    let share = node.state.own_share(&key(), mine, version.timestamp);
-    let begun = ShareId { node: version.node, begun: version.timestamp };
-    let (share, sum) =
-        share.map_or_else(|| (key().with_share(begun), 0), |(share, sum)| (share.clone(), sum));
-    let sum = Value::sum(sum + (1 << (2 * number)));
-    let write = KeyedEntry::new(share, Entry::live(version, sum));
+    let write = node.increment(version, 1 << (2 * number));
     node.store(write.clone());
     write
 }
@@ -194,7 +187,7 @@ fn a_set_that_was_emptied_does_not_pass_its_expiry_on() {
     write(&mut node, 1, member("a"), Some(Value::nothing()));
     expire(&mut node, 2, Some(50));
     write(&mut node, 3, member("a"), None);
-    let lifetime = node.state.new_life(at(4 * SECOND)).unwrap();
+    let lifetime = node.record.life().next(at(4 * SECOND)).unwrap();
     write(&mut node, 4, key(), Some(lifetime));
     write(&mut node, 5, member("b"), Some(Value::nothing()));
     assert!(node.is_alive(at(60 * SECOND)));
@@ -207,7 +200,7 @@ fn a_restart_does_not_give_a_refilled_set_its_old_expiry() {
     expire(&mut node, 2, Some(100));
     write(&mut node, 3, member("a"), None);
     node.certify(20 * SECOND);
-    if let Some(lifetime) = node.state.new_life(at(30 * SECOND)) {
+    if let Some(lifetime) = node.record.life().next(at(30 * SECOND)) {
         write(&mut node, 30, key(), Some(lifetime));
     }
     write(&mut node, 31, member("b"), Some(Value::nothing()));
@@ -240,4 +233,43 @@ fn a_freed_member_is_fetched_again_if_its_expiry_was_replaced() {
     nodes[0].free(30 * SECOND);
     assert!(sync(&mut nodes, &[0, 1], 30 * SECOND));
     assert!(nodes.iter().all(|node| node.is_alive(at(31 * SECOND))));
+}
+
+/// In one story the second node is cut off, and the first one is told nothing. In the other, the second node also extends the
+/// key. The first node cannot tell them apart. It frees the member in the first story, or expiry would free no memory while any
+/// node is down. So it does in the second one. Then no node has the member, and no merge rule can bring it back.
+#[test]
+fn a_change_that_was_freed_on_one_side_cannot_outlive_an_extension_on_the_other() {
+    let cut_off = |is_extended: bool| {
+        let mut nodes = [Node::new(1), Node::new(2)];
+        let old = write(&mut nodes[0], 1, member("old"), Some(Value::new("v")));
+        for write in [old, expire(&mut nodes[0], 2, Some(5))] {
+            nodes[1].receive(write, 2 * SECOND);
+        }
+        write(&mut nodes[0], 3, member("new"), Some(Value::new("v")));
+        if is_extended {
+            expire(&mut nodes[1], 4, Some(100));
+        }
+        nodes[0].free(30 * SECOND);
+        nodes
+    };
+    let (expired, mut extended) = (cut_off(false), cut_off(true));
+    assert_eq!(expired[0].state, extended[0].state);
+    assert!(sync(&mut extended, &[0, 1], 30 * SECOND));
+    for node in &extended {
+        assert_eq!(node.living(at(30 * SECOND)).into_keys().collect::<Vec<_>>(), [member("old")]);
+    }
+}
+
+#[test]
+fn a_replay_does_not_bring_back_a_forgotten_value_for_a_late_extension() {
+    let [mut node, mut away] = [Node::new(1), Node::new(2)];
+    let session = write(&mut node, 1, key(), Some(Value::new("v").expiring(at(5 * SECOND))));
+    away.receive(session, SECOND);
+    expire(&mut away, 4, Some(100));
+    node.certify(50 * SECOND);
+    node.receive(expire(&mut away, 60, Some(200)), 60 * SECOND);
+    assert!(!node.is_alive(at(70 * SECOND)));
+    node.restart();
+    assert!(!node.is_alive(at(70 * SECOND)));
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lally::domain::{Entry, Key, KeyState, KeyedEntry, ShareId, Timestamp, Value, Version};
+use lally::domain::{Entry, Key, KeyState, KeyedEntry, Timestamp, Value, Version};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::seq::SliceRandom;
@@ -77,7 +77,7 @@ pub struct World {
 struct Extended {
     living: BTreeMap<Key, Version>,
     /// The increments in each share that counted, with the time when it was begun.
-    shares: Vec<(Timestamp, BTreeSet<u32>)>,
+    shares: Vec<(Timestamp, Version, BTreeSet<u32>)>,
     dead_members: BTreeSet<(Key, Version)>,
     dead_increments: BTreeSet<u32>,
 }
@@ -116,8 +116,14 @@ impl World {
         }
     }
 
-    pub fn run(mut self) -> Result<(), Failed> {
-        for _ in 0..self.random.random_range(5..=45) {
+    /// How long the run is.
+    pub fn draw_steps(&mut self) -> u32 {
+        self.random.random_range(5..=45)
+    }
+
+    /// If it `tells`, it prints what the nodes hold after each step.
+    pub fn run(mut self, tells: bool) -> Result<(), Failed> {
+        for _ in 0..self.draw_steps() {
             let is_pause = self.random.random_range(0..100) >= 93;
             self.wall += if is_pause { 15 } else { self.random.random_range(0..=3) };
             let op = *self.ops.choose(&mut self.random).unwrap();
@@ -132,6 +138,10 @@ impl World {
             }
             for node in &self.nodes {
                 node.counted(at(node.clock))?;
+            }
+            if tells {
+                let nodes = self.nodes.iter().map(Node::describe).collect::<Vec<_>>().join(" | ");
+                eprintln!("{} {op:?}, alone {:?}: {nodes}", self.wall, self.alone);
             }
         }
         if self.redis.is_some() { Ok(()) } else { self.finish() }
@@ -235,7 +245,7 @@ impl World {
         let is_alive = self.nodes[node].is_alive(now);
         if matches!(op, Op::AddMember | Op::Increment)
             && !is_alive
-            && let Some(lifetime) = self.nodes[node].state.new_life(now)
+            && let Some(lifetime) = self.nodes[node].record.life().next(now)
         {
             self.lives.insert(version, Extended::default());
             self.write(node, key(), Entry::live(version, lifetime));
@@ -293,15 +303,8 @@ impl World {
             }
             Op::Increment if self.increments <= MAX_INCREMENTS => {
                 let by = 1_i64 << (2 * self.increments);
-                let held = &self.nodes[node];
-                let mine = (version.node, at(held.since));
-                let share = held.state.own_share(&key(), mine, version.timestamp);
-                let begun = ShareId { node: version.node, begun: version.timestamp };
-                let (share, sum) = share.map_or_else(
-                    || (key().with_share(begun), 0),
-                    |(share, sum)| (share.clone(), sum),
-                );
-                self.write(node, share, Entry::live(version, Value::sum(sum + by)));
+                let KeyedEntry { key: share, entry } = self.nodes[node].increment(version, by);
+                self.write(node, share, entry);
                 let number = self.increments;
                 self.note(|redis| {
                     redis.increments.insert(number);
@@ -331,12 +334,14 @@ impl World {
         let parts = state.parts.iter().filter(|(part, _)| part.share().is_none());
         let members = parts.filter(|(_, entry)| entry.value().is_some());
         let members = members.map(|(member, entry)| (member.clone(), entry.version));
-        let after = state.life_before(now, self.nodes[node].horizon, || state.oldest(now));
-        let lifetime = Value::later_lifetime(after, until);
+        let lifetime = self.nodes[node].record.lifetime(until, now, self.nodes[node].horizon);
         let extended = Extended {
-            dead_members: members.filter(|(member, _)| !living.contains_key(member)).collect(),
+            // A lost value is not read, but may come back.
+            dead_members: members
+                .filter(|(_, it)| !state.life().includes(it.timestamp, now))
+                .collect(),
             dead_increments: in_shares(state).difference(counted).copied().collect(),
-            shares: shares(state).filter(|(_, numbers)| numbers.is_subset(counted)).collect(),
+            shares: shares(state).filter(|(.., numbers)| numbers.is_subset(counted)).collect(),
             living: living.clone(),
         };
         self.lives.insert(version, extended);
@@ -478,11 +483,15 @@ impl World {
         let before = seen(&self.nodes[0], at(now));
         self.nodes.iter_mut().for_each(|node| node.certify(now - 1));
         ensure(seen(&self.nodes[0], at(now)) == before, "a horizon changes what is read")?;
+        let lost = self.nodes[0].lost();
         self.nodes[0].restart();
+        // The log may still have them.
+        self.nodes[0].leave_out(&lost);
         ensure(seen(&self.nodes[0], at(now)) == before, "a restart changes what is read")?;
         let end = now + 300 * SECOND;
-        let lives = self.nodes[1].is_alive(at(end));
         self.nodes[1].certify(end);
+        // A lost value waits for a node that has it, for as long as it would live.
+        let lives = self.nodes[1].is_alive(at(end)) || self.nodes[1].awaits_lost_value(at(end));
         let left = &self.nodes[1].state;
         let is_clean = !left.entries().any(Entry::is_tombstone) && (lives || left.is_empty());
         ensure(is_clean, "something is left for ever")
@@ -553,9 +562,14 @@ impl World {
             let lives_on = living.get(cell) == Some(version) || is_newer;
             ensure(lives_on || was_replaced || was_removed, "an extended key has lost something")?;
         }
-        for (begun, numbers) in &extended.shares {
+        for (begun, written, numbers) in &extended.shares {
             let was_replaced = own.is_some_and(|own| own.timestamp >= *begun);
             let is_missing = numbers.difference(counted).any(|number| !self.lost.contains(number));
+            // See `a_change_that_was_freed_on_one_side_cannot_outlive_an_extension_on_the_other`.
+            let is_newer = |(part, version): &(Key, Version)| {
+                part.share().is_some_and(|it| it.begun == *begun) && version > written
+            };
+            let was_replaced = was_replaced || self.nodes[0].lost().iter().any(is_newer);
             ensure(!is_missing || was_replaced, "an extended key has lost increments")?;
         }
         Ok(())
@@ -563,8 +577,8 @@ impl World {
 }
 
 /// The increments in each share of a state, with the time when it was begun.
-fn shares(state: &KeyState) -> impl Iterator<Item = (Timestamp, BTreeSet<u32>)> {
+fn shares(state: &KeyState) -> impl Iterator<Item = (Timestamp, Version, BTreeSet<u32>)> {
     state.parts.iter().filter_map(|(part, entry)| {
-        Some((part.share()?.begun, increments(entry.value()?.as_sum()?).unwrap()))
+        Some((part.share()?.begun, entry.version, increments(entry.value()?.as_sum()?).unwrap()))
     })
 }

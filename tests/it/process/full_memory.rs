@@ -35,10 +35,10 @@ fn a_full_memory_refuses_growth_and_serves_everything_else() {
             true
         })
         .unwrap();
-    assert_eq!(written, LIMIT / (20_000 + 160));
+    assert_eq!(written, LIMIT / (20_000 + 400));
     assert_eq!(metric(&mut client, "lally_memory_limit_bytes"), Some(LIMIT));
     let used = metric(&mut client, "lally_memory_bytes").unwrap();
-    assert!(used <= LIMIT && used + 20_160 > LIMIT, "{used}");
+    assert!(used <= LIMIT && used + 20_400 > LIMIT, "{used}");
     for refused in ["one more", "k0"] {
         client.add(refused, &"x".repeat(50_000)).failed(507, "memory_full");
     }
@@ -47,10 +47,10 @@ fn a_full_memory_refuses_growth_and_serves_everything_else() {
     assert_eq!(client.get("k0").value().as_ref(), Some(&value));
     client.add("k0", &"y".repeat(20_000)).succeeded();
     client.add("k0", "short").succeeded();
-    client.add("in its place", &value[..19_000]).succeeded();
+    client.add("in its place", &value[..19_700]).succeeded();
     client.add("one more", &value).failed(507, "memory_full");
     assert_eq!(client.remove("k1").succeeded().value().as_ref(), Some(&value));
-    client.add("one more", &value[..19_000]).succeeded();
+    client.add("one more", &value[..19_700]).succeeded();
     // The log brings it all back, and the limit holds on.
     node.kill9();
     node.restart();

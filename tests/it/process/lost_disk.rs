@@ -15,6 +15,13 @@ fn idle_node() -> Node {
     node
 }
 
+/// The node may create a file in it meanwhile.
+fn remove_all(dir: &Path) {
+    eventually("the directory is removed", PATIENCE, || {
+        fs::remove_dir_all(dir).map_err(|error| error.to_string())
+    });
+}
+
 fn ended_for_its_log(node: Node, reason: &str) {
     let ended = node.finished();
     ended.refused(1, &["error: the log failed", "0000000000000001.log", reason]);
@@ -24,8 +31,8 @@ fn ended_for_its_log(node: Node, reason: &str) {
 fn a_node_whose_log_is_deleted_or_moved_away_ends_with_an_error_although_nobody_writes() {
     let harms: [fn(&Path); 4] = [
         |data| fs::remove_file(data.join("log/0000000000000001.log")).unwrap(),
-        |data| fs::remove_dir_all(data.join("log")).unwrap(),
-        |data| fs::remove_dir_all(data).unwrap(),
+        |data| remove_all(&data.join("log")),
+        remove_all,
         |data| fs::rename(data, data.with_extension("aside")).unwrap(),
     ];
     let nodes = harms.map(|harm| (idle_node(), harm));
@@ -40,7 +47,7 @@ fn a_node_whose_log_is_deleted_or_moved_away_ends_with_an_error_although_nobody_
 #[test]
 fn nothing_is_acknowledged_after_it_was_noticed_that_the_log_is_gone() {
     let node = idle_node();
-    fs::remove_dir_all(node.setup().data_dir()).unwrap();
+    remove_all(&node.setup().data_dir());
     let mut client = node.client();
     let is_taken = |client: &mut super::client::Client| {
         let body = br#"{"key":"k","value":"v"}"#;

@@ -26,7 +26,7 @@ fn connect(node: &Node) -> Redis {
 }
 
 /// The home node has the smallest one.
-fn id(node: &Node) -> String {
+pub fn id(node: &Node) -> String {
     node.cluster()["node"]["id"].as_str().unwrap().to_owned()
 }
 
@@ -147,11 +147,14 @@ fn what_does_not_fit_into_a_message_to_the_home_node_or_back_loses_nothing() {
     let mut nodes = ring::start(2, &[REDIS, ["--request-timeout", "10s"]].concat());
     nodes.sort_by_key(id);
     let (mut client, long) = (connect(&nodes[1]), "x".repeat(1_000_000));
-    client.call(&format!("RPUSH jobs{}", format!(" {long}").repeat(20))).refused("ERR the request");
-    for len in 1..=20 {
-        assert_eq!(client.call(&format!("RPUSH jobs {long}")), Reply::Number(len));
+    let push = format!("RPUSH jobs{}", format!(" {long}").repeat(20));
+    assert_eq!(client.call(&push), Reply::Number(20));
+    client.call("MULTI");
+    client.call("LPOP jobs");
+    for _ in 0..15 {
+        client.call("LRANGE jobs 0 -1");
     }
-    client.call("LPOP jobs 20").refused("ERR the request or its reply");
+    client.call("EXEC").refused("ERR the request or its reply");
     // A short command that writes much.
     assert_eq!(client.call("RENAME jobs taken"), Reply::text("OK"));
     assert_eq!(client.call("LLEN taken"), Reply::Number(20));
@@ -362,7 +365,7 @@ fn an_expiry_that_has_ended_is_not_passed_on() {
 
 #[test]
 fn a_command_that_fails_halfway_has_written_nothing() {
-    let node = Setup::new().args(REDIS).args(["--max-value-bytes", "1000"]).start_ready();
+    let node = Setup::new().args(REDIS).args(["--redis-max-value-bytes", "1000"]).start_ready();
     let mut client = connect(&node);
     let long = "x".repeat(2_000);
     client.call("SET old 1");
@@ -398,7 +401,7 @@ fn a_web_page_cannot_send_commands() {
 
 #[test]
 fn what_is_too_long_or_wrong_is_refused_and_harms_nobody() {
-    let node = Setup::new().args(REDIS).args(["--max-value-bytes", "1000"]).start_ready();
+    let node = Setup::new().args(REDIS).args(["--redis-max-value-bytes", "1000"]).start_ready();
     let mut client = connect(&node);
     client.call("SET k 1");
     client.call(&format!("SET k {}", "x".repeat(1_001))).refused("ERR ");

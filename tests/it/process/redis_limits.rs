@@ -4,7 +4,7 @@ use std::io::Write;
 
 use super::client;
 use super::node::{Node, Setup};
-use super::redis::{REDIS, address};
+use super::redis::{REDIS, address, id};
 use super::redis_client::{Redis, Reply};
 use super::ring;
 use super::wait::{PATIENCE, eventually, is};
@@ -144,15 +144,17 @@ fn a_long_message_reaches_many_subscribers_and_one_that_does_not_read_is_disconn
 
 #[test]
 fn a_command_that_is_too_long_gets_an_error_that_names_the_limit_and_the_connection_stays() {
-    let node = Setup::new().args(REDIS).args(["--max-pending-bytes", "16MiB"]).start_ready();
+    let limits = ["--max-pending-bytes", "16MiB", "--redis-max-value-bytes", "1MiB"];
+    let node = Setup::new().args(REDIS).args(limits).start_ready();
     let mut client = Redis::connect(address(&node));
-    let long = "x".repeat(8 << 20);
+    let long = "x".repeat((64 << 20) + 1);
     let pairs = ["k", &long[..1 << 20]].repeat(40);
     for (command, limit) in [
-        (vec!["SET", "k", &long[..2 << 20]], "max_value_bytes"),
-        (vec!["SET", "k", &long, "EX", "10"], "max_body_bytes"),
+        (vec!["SET", "k", &long[..2 << 20]], "redis_max_value_bytes"),
+        (vec!["SADD", "k", &long[..2 << 20]], "redis_max_value_bytes"),
+        (vec!["SET", &long[..65_537], "v"], "at most 65536 bytes"),
+        (vec!["SET", "k", &long, "EX", "10"], "67108864 allowed"),
         ([&["MSET"], &pairs[..]].concat(), "max_pending_bytes"),
-        ([&["DEL"], &vec!["k"; 1 << 20][..]].concat(), "1048576 allowed"),
     ] {
         client.send(&["INCR", "n"]).unwrap();
         client.send(&command).unwrap();
@@ -164,9 +166,139 @@ fn a_command_that_is_too_long_gets_an_error_that_names_the_limit_and_the_connect
     }
     client.call("MULTI");
     client.call("INCR n");
-    client.call(&format!("SET k {long}")).refused("ERR an argument has 8388608 bytes");
+    client.call(&format!("SET k {long}")).refused("ERR an argument has 67108865 bytes");
     client.call("EXEC").refused("EXECABORT");
-    assert_eq!(client.call("GET n"), Reply::text("4"));
+    assert_eq!(client.call("GET n"), Reply::text("5"));
+}
+
+#[test]
+fn what_only_redis_allows_is_replicated_exported_and_imported() {
+    let mut nodes = ring::start(2, &[REDIS[0], REDIS[1], "--write-quorum", "2"]);
+    let (key, member, page) = ("k".repeat(65_536), "m".repeat(100_000), "p".repeat(20 << 20));
+    for (node, commands) in nodes.iter().zip([
+        [vec!["SET", "", "empty"], vec!["SET", "page", &page], vec!["ZADD", "jobs", "1", &member]],
+        [
+            vec!["HSET", &key, "", "v"],
+            vec!["RPUSH", "pages", &page],
+            vec!["ZADD", "jobs", "2", "m"],
+        ],
+    ]) {
+        let mut client = Redis::connect(address(node));
+        for command in commands {
+            client.send(&command).unwrap();
+            assert!(!matches!(client.read().unwrap(), Reply::Error(_)), "{}", command[0]);
+        }
+    }
+    nodes[1].kill9();
+    nodes[1].restart();
+    nodes[1].wait_ready();
+    let refused = nodes[1].client().get("");
+    assert_eq!(refused.status, 400);
+    let tool = Setup::new();
+    let exported = tool.run_command(["export", "--addr", &nodes[1].http().to_string()]);
+    let (copy, file) = (Setup::new().args(REDIS).start_ready(), tool.dir().join("all.jsonl"));
+    std::fs::write(&file, exported.stdout).unwrap();
+    let imported =
+        tool.run_command(["import", file.to_str().unwrap(), "--addr", &copy.http().to_string()]);
+    assert_eq!(imported.code, Some(0), "{}", imported.stderr);
+    let mut client = Redis::connect(address(&copy));
+    for (command, expected) in [
+        ("GET ".to_owned(), "empty"),
+        ("GET page".to_owned(), &page),
+        ("LINDEX pages 0".to_owned(), &page),
+        (format!("HGET {key} "), "v"),
+        (format!("ZSCORE jobs {member}"), "1"),
+    ] {
+        assert!(client.call(&command) == Reply::text(expected), "{}", &command[..4]);
+    }
+    assert_eq!(client.call("DBSIZE"), Reply::Number(5));
+}
+
+#[test]
+fn a_transaction_may_have_70_000_commands() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let mut client = Redis::connect(address(&node));
+    client.call("MULTI");
+    for _ in 0..70 {
+        client
+            .send_bytes(
+                "SET key a-value-of-about-forty-bytes-or-so-in-all\r\n".repeat(1_000).as_bytes(),
+            )
+            .unwrap();
+        (0..1_000).for_each(|_| assert_eq!(client.read().unwrap(), Reply::text("QUEUED")));
+    }
+    assert!(client.call("EXEC") == Reply::List(vec![Reply::text("OK"); 70_000]));
+}
+
+#[test]
+fn large_pops_and_flushes_take_longer_than_the_timeout_and_lose_nothing() {
+    let mut nodes = ring::start(2, &REDIS);
+    nodes.sort_by_key(id);
+    let [mut home, mut other] = [0, 1].map(|node| Redis::connect(address(&nodes[node])));
+    let fill = |client: &mut Redis, start: &str, value: &str| {
+        for first in (0..60_000).step_by(500) {
+            let words: Vec<_> = (first..first + 500).map(|it| format!("{it}{value}")).collect();
+            assert!(!matches!(
+                client.call(&format!("{start} {}", words.join(" "))),
+                Reply::Error(_)
+            ));
+        }
+    };
+    fill(&mut home, "SADD s", "");
+    assert!(matches!(other.call("SPOP s 1000000"), Reply::List(popped) if popped.len() == 60_000));
+    fill(&mut home, "MSET", " v");
+    assert_eq!(home.call("FLUSHALL"), Reply::text("OK"));
+}
+
+#[test]
+fn a_short_command_with_a_long_key_cannot_take_much_memory() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let (mut client, key) = (Redis::connect(address(&node)), "k".repeat(65_536));
+    let members: Vec<_> = (0..30_000).map(|number| number.to_string()).collect();
+    client.call(&format!("SADD {key} {}", members.join(" "))).refused("ERR the request");
+    assert!(peak_mib(&node) < 300, "{} MiB", peak_mib(&node));
+    assert_eq!(
+        client.call(&format!("SADD {key} {}", members[..100].join(" "))),
+        Reply::Number(100)
+    );
+}
+
+#[test]
+fn keys_under_one_tag_are_random_keys_like_others_and_a_transaction_counts_its_own() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let mut client = Redis::connect(address(&node));
+    for (prefix, count) in [("{tag}", 3_000), ("", 30)] {
+        let pairs: Vec<_> = (0..count).map(|number| format!("{prefix}{number} v")).collect();
+        client.call(&format!("MSET {}", pairs.join(" ")));
+    }
+    let is_tagged = |reply| matches!(reply, Reply::Text(key) if key.starts_with('{'));
+    assert!((0..200).filter(|_| is_tagged(client.call("RANDOMKEY"))).count() > 150);
+    client.call("MULTI");
+    for command in ["SET new 1", "DEL new", "SADD s a", "DEL 0 1", "SREM s a", "SET 0 v"] {
+        client.call(command);
+        client.call("DBSIZE");
+    }
+    let Reply::List(replies) = client.call("EXEC") else { panic!("no list") };
+    let sizes = [3_031, 3_030, 3_031, 3_029, 3_028, 3_029].map(Reply::Number);
+    assert!(replies.iter().skip(1).step_by(2).eq(&sizes), "{replies:?}");
+}
+
+#[test]
+fn a_blocking_command_in_a_pipeline_waits_and_those_behind_it_wait_for_it() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let [mut client, mut other] = [(); 2].map(|()| Redis::connect(address(&node)));
+    let popped = |element| Reply::List(vec![Reply::text("q"), Reply::text(element)]);
+    client
+        .send_bytes(
+            b"RPUSH q a\r\nBLPOP q 0\r\nBLPOP q x\r\nBLPOP q 0\r\nBLPOP q 0.01\r\nINCR n\r\n",
+        )
+        .unwrap();
+    assert_eq!([client.read().unwrap(), client.read().unwrap()], [Reply::Number(1), popped("a")]);
+    client.read().unwrap().refused("ERR timeout");
+    assert_eq!(other.call("EXISTS n"), Reply::Number(0));
+    other.call("RPUSH q b");
+    let rest = [(); 3].map(|()| client.read().unwrap());
+    assert_eq!(rest, [popped("b"), Reply::Nothing, Reply::Number(1)]);
 }
 
 #[test]

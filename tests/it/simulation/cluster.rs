@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use lally::adapters::memory::MemoryStore;
+use lally::adapters::dash_store::DashStore;
 use lally::adapters::swim::{Swim, SwimOptions};
+use lally::app::Keyspace;
 use lally::app::{Identity, Node, NodeParts, NodeSettings, StoreScans};
 use lally::domain::{LocalData, NodeId, Phase, Start, Timestamp};
 use lally::ports::{ClientApi, Clock, PeerTransport};
@@ -114,7 +115,7 @@ pub struct Running {
     pub node: Node,
     pub client: Arc<dyn ClientApi>,
     pub life: CancellationToken,
-    pub(super) store: Arc<MemoryStore>,
+    pub(super) store: Arc<Keyspace>,
 }
 
 /// A clock that is off.
@@ -227,9 +228,8 @@ impl Cluster {
         let transport: Arc<dyn PeerTransport> = SimTransport::new(&self.network, site, &life);
         let me = Node::first_record(&metadata, start, &settings);
         let options = SwimOptions::new(me, "lally", world.pick(0..u64::MAX));
-        let store = Arc::new(MemoryStore::new());
         let parts = NodeParts {
-            store: Arc::clone(&store) as _,
+            store: Arc::new(DashStore::new()),
             log: Arc::clone(&open) as _,
             transport: Arc::clone(&transport),
             detector: Swim::start(&options, transport),
@@ -244,6 +244,7 @@ impl Cluster {
         node.start();
         world.note("starts", site, site, Detail::Text(format!("{start:?} as {}", metadata.id)));
         let client = node.client_api();
+        let store = Arc::clone(node.keyspace());
         let running = Arc::new(Running { site, id: metadata.id, node, client, life, store });
         if let Some(place) = self.places().get_mut(&site) {
             place.last_id = Some(running.id);

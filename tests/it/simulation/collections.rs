@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use lally::app::Keyspace;
 use lally::domain::{Key, Timestamp, Value};
-use lally::ports::{Answer, ExpiryCondition, Store, Verdict};
+use lally::ports::{Answer, ExpiryCondition, Verdict};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
@@ -115,7 +116,7 @@ pub async fn run(cluster: Arc<Cluster>, number: u8, until: Instant) {
 }
 
 /// What a node reads of everything that was called.
-pub fn read_all(store: &dyn Store, calls: &[Call], now: Timestamp) -> BTreeMap<Key, Option<Value>> {
+pub fn read_all(store: &Keyspace, calls: &[Call], now: Timestamp) -> BTreeMap<Key, Option<Value>> {
     let all = calls.iter().map(|call| call.cell.clone());
     let read = |cell: Key| {
         let found = store.view(&cell.clone().into()).found(&cell, || now);

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lally::adapters::memory::MemoryStore;
+use lally::app::Keyspace;
 use lally::domain::{BucketSet, Key, QuorumSpec, Timestamp, Value};
-use lally::ports::{Answer, ExpiryCondition, RequestOptions, Store, Verdict};
+use lally::ports::{Answer, ExpiryCondition, RequestOptions, Verdict};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
@@ -116,10 +116,10 @@ pub async fn run(cluster: Arc<Cluster>, number: u8, until: Instant) {
 }
 
 /// The keys whose values are still in the memory of a node, although they expired long ago.
-pub fn kept_too_long(store: &MemoryStore, now: Timestamp) -> Vec<Key> {
+pub fn kept_too_long(store: &Keyspace, now: Timestamp) -> Vec<Key> {
     let freed_after = u64::try_from(FREED_AFTER.as_nanos()).unwrap();
     let long_ago = Timestamp::from_nanos(now.as_nanos() - freed_after);
-    let keys = store.keys_in(&BucketSet::all()).into_iter();
+    let keys = store.keys_in(&BucketSet::all());
     keys.filter(|key| {
         let state = store.read(key);
         let has_value =

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lally::adapters::memory::MemoryStore;
+use lally::app::Keyspace;
 use lally::domain::{BucketSet, Digest, Entry, Key, MemberState, NodeId, Phase};
-use lally::ports::{ClusterStatus, Store};
+use lally::ports::ClusterStatus;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -147,7 +147,7 @@ impl Cluster {
 }
 
 /// Everything in a store that does not expire.
-pub fn entries(store: &MemoryStore) -> BTreeMap<Key, Entry> {
+pub fn entries(store: &Keyspace) -> BTreeMap<Key, Entry> {
     let keys = store.keys_in(&BucketSet::all());
     let others = keys.into_iter().filter(|key| !is_session(key));
     others.filter_map(|key| Some((key.clone(), store.get(&key)?))).collect()

@@ -11,12 +11,14 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use lally::adapters::dash_store::DashStore;
 use lally::adapters::grpc::{Dial, GrpcOptions, GrpcPeers, ServerOptions, serve_connections};
-use lally::adapters::memory::{MemoryLog, MemoryMetadata, MemoryQuarantine, MemoryStore};
+use lally::adapters::memory::{MemoryLog, MemoryMetadata, MemoryQuarantine};
 use lally::adapters::swim::{Swim, SwimOptions};
+use lally::app::Keyspace;
 use lally::app::{Identity, Node, NodeParts, NodeSettings, StoreScans};
 use lally::domain::{BucketSet, Key, LocalData, NodeId, QuorumSpec, Start, Timestamp, Value};
-use lally::ports::{ClientApi, Clock, LogRecord, OpLog, RequestOptions, Store};
+use lally::ports::{ClientApi, Clock, LogRecord, OpLog, RequestOptions};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -76,7 +78,7 @@ impl AsyncWrite for Accepted {
 }
 
 /// A node that runs, as it is looked at from outside.
-type Running = (Arc<dyn ClientApi>, Arc<MemoryStore>);
+type Running = (Arc<dyn ClientApi>, Arc<Keyspace>);
 
 /// What outlives the crashes of one node, and what is seen of it from outside.
 struct Place {
@@ -131,9 +133,8 @@ async fn live(place: Arc<Place>) -> turmoil::Result {
     let transport = GrpcPeers::new(options);
     let me = Node::first_record(&metadata, start, &settings);
     let options = SwimOptions::new(me, "lally", random.random());
-    let store = Arc::new(MemoryStore::new());
     let parts = NodeParts {
-        store: Arc::clone(&store) as _,
+        store: Arc::new(DashStore::new()),
         log: Arc::new(place.log.reopen()),
         transport: Arc::clone(&transport) as _,
         detector: Swim::start(&options, transport),
@@ -154,7 +155,7 @@ async fn live(place: Arc<Place>) -> turmoil::Result {
         serve_connections(incoming, node.replica_api(), options, CancellationToken::new());
     node.start();
     let client = node.client_api();
-    *place.running.lock().unwrap() = Some((Arc::clone(&client), store));
+    *place.running.lock().unwrap() = Some((Arc::clone(&client), Arc::clone(node.keyspace())));
     let asking = ask(&place, id, client, random);
     let (served, ()) = futures_util::future::join(serving, asking).await;
     Ok(served?)

@@ -72,6 +72,9 @@ impl ParallelReplay {
             self.start_threads(threads);
             return;
         }
+        if matches!(record, LogRecord::Horizon(_)) {
+            self.shares.iter_mut().for_each(|share| share.add(record.clone()));
+        }
         let share = match key_of(&record) {
             Some(key) => {
                 // The result is less than the number of threads, so it fits.
@@ -211,14 +214,23 @@ mod tests {
         records.insert(2_500, LogRecord::Horizon(Timestamp::from_nanos(5)));
         for threads in [1, 2, 4] {
             let seen = replay(threads, &records);
-            assert_eq!(seen.len(), records.len());
+            // Each thread gets the horizon, at its place.
+            for (place, (thread, _)) in
+                seen.iter().enumerate().filter(|(_, it)| it.1 == records[2_500])
+            {
+                let of_thread = seen.iter().enumerate().filter(|(_, it)| it.0 == *thread);
+                for (other, (_, record)) in of_thread {
+                    assert_eq!(other < place, records[..2_500].contains(record));
+                }
+            }
+            assert_eq!(seen.len(), records.len() + if threads == 1 { 0 } else { threads });
             // Members are with their key.
             let of = |record| key_of(record).map(Key::whole);
             let mut by_key: HashMap<_, Vec<_>> = HashMap::new();
             for (thread, record) in &seen {
                 by_key.entry(of(record)).or_default().push((thread, record));
             }
-            for (key, seen) in by_key {
+            for (key, seen) in by_key.into_iter().filter(|(key, _)| key.is_some()) {
                 assert!(seen.iter().all(|(thread, _)| *thread == seen[0].0), "{key:?}");
                 let expected = records.iter().filter(|record| of(record) == key);
                 assert!(seen.iter().map(|(_, record)| *record).eq(expected), "{key:?}");

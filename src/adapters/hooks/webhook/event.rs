@@ -56,7 +56,7 @@ impl EventTemplate {
             node: version.node.to_string(),
             kind: change.kind.as_str(),
             key: JsonBytes::of_key(&change.key),
-            member: member.as_deref().map(JsonBytes::of_bytes),
+            member: member.map(JsonBytes::of_bytes),
             timestamp: time_text(version.timestamp),
             value: change.value.as_ref().filter(|_| self.values).map(JsonValue::of),
             expires: change.expires.map(time_text),

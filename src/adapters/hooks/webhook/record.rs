@@ -27,8 +27,8 @@ const MARK: [u8; 4] = *b"LOM1";
 const FRAME: usize = 12;
 const VERSION: usize = 16;
 
-/// No body is longer. JSON can take six bytes for each byte of the longest value, and there are other fields.
-const MAX_PAYLOAD: usize = 128 << 20;
+/// No body is longer. JSON can take six bytes for each byte of the longest member and value, and there are other fields.
+const MAX_PAYLOAD: usize = 1 << 30;
 
 /// Where an outbox continues: the first change that is not done, and the time from which the log is searched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

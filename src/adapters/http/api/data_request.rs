@@ -8,10 +8,14 @@ use crate::adapters::clients::metrics::ClientCall;
 use crate::adapters::http::json::fields::{DataRequest, Expire, Write};
 use crate::adapters::http::json::render::ResponseBody;
 use crate::adapters::http::json::{fields, member_fields, render};
+use crate::adapters::http::request::limits::SizeLimits;
 use crate::domain::{Key, TraceContext};
 use crate::ports::{Answer, ClientApi, Consistency, OpKind, RequestOptions};
 
 use super::raw_values;
+
+/// The answer to a write does not repeat a longer value. Only requests with the limits of Redis have one.
+const MAX_REPEATED_BYTES: usize = 16 << 20;
 
 /// A call on data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +43,15 @@ impl DataRequest {
             (OpKind::Get, false) => fields::parse_get(body)?,
         };
         Ok(Self::Get(key, options))
+    }
+
+    /// The request, if these limits allow it.
+    pub(crate) fn within(mut self, limits: SizeLimits) -> Result<Self, ApiError> {
+        limits.check(self.key())?;
+        if let Self::Add(write) = &mut self {
+            write.options.has_redis_limits = limits == SizeLimits::Redis;
+        }
+        Ok(self)
     }
 
     pub(crate) const fn key(&self) -> &Key {
@@ -70,7 +83,9 @@ impl DataRequest {
                 let options = RequestOptions { trace, ..options };
                 let mut answer = api.add(key.clone(), value, options).await?;
                 // Whoever sends a value as it is does not want it back in JSON.
-                answer.value = answer.value.filter(|_| !is_raw);
+                answer.value = answer
+                    .value
+                    .filter(|value| !is_raw && value.as_bytes().len() <= MAX_REPEATED_BYTES);
                 let response = render::written(&key, &answer, is_plain);
                 (answer, response)
             }

@@ -28,6 +28,7 @@ use crate::adapters::http::request::body;
 use crate::adapters::http::request::body::{HeldBody, SharedBody};
 use crate::adapters::http::request::guard::{Guard, RequiredAccess};
 use crate::adapters::http::request::identity::{Ids, RequestIdentity};
+use crate::adapters::http::request::limits::SizeLimits;
 use crate::domain::Forgotten;
 use crate::ports::{ClientApi, Verdict};
 
@@ -163,7 +164,8 @@ impl HttpApi {
         if bytes.len() > UNCOUNTED_BYTES && self.options.reply_budget().room() == UNCOUNTED_BYTES {
             return Err(NoRoom::Busy.into());
         }
-        let request = DataRequest::parse(call, &head, &bytes)?;
+        let request =
+            DataRequest::parse(call, &head, &bytes)?.within(SizeLimits::of(&head.headers))?;
         client.check_key(found.key.insert(request.key().clone()))?;
         Ok((request, (slot, room)))
     }

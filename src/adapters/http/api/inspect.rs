@@ -13,6 +13,7 @@ use crate::adapters::entry_json::{JsonBytes, JsonValue, time_text};
 use crate::adapters::http::json::fields::parse_copies;
 use crate::adapters::http::json::render;
 use crate::adapters::http::json::render::ResponseBody;
+use crate::adapters::http::request::limits::SizeLimits;
 use crate::ports::{CopyState, KeyCopy};
 
 use super::http_api::HttpApi;
@@ -22,10 +23,11 @@ pub(crate) async fn copies(
     State(http_api): State<Arc<HttpApi>>,
     request: Request,
 ) -> Response<ResponseBody> {
-    let client = client_of(&request);
+    let (client, limits) = (client_of(&request), SizeLimits::of(request.headers()));
     let body = http_api.whole_body(request).await;
     let work = async {
         let (key, options) = parse_copies(&body?.0)?;
+        limits.check(&key)?;
         client.check_key(&key)?;
         let copies = http_api.api.copies(key.clone(), options).await?;
         let copies: Vec<Json> = copies.iter().map(shown).collect();

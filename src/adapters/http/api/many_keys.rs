@@ -19,6 +19,7 @@ use crate::adapters::http::json::member_fields::parse_members;
 use crate::adapters::http::json::render;
 use crate::adapters::http::json::render::{ResponseBody, WorstStatus};
 use crate::adapters::http::json::status::status;
+use crate::adapters::http::request::limits::SizeLimits;
 use crate::domain::{Cursor, Key, Role};
 use crate::ports::Listing;
 
@@ -46,12 +47,12 @@ pub(crate) async fn batch(
     State(http_api): State<Arc<HttpApi>>,
     request: Request,
 ) -> Response<ResponseBody> {
-    let client = client_of(&request);
+    let (client, limits) = (client_of(&request), SizeLimits::of(request.headers()));
     let body = http_api.whole_body(request).await;
     let work = async {
         // `_room` holds the memory of the body until the request is answered.
         let (bytes, _room) = body?;
-        let requests = parse_batch(&bytes)?;
+        let requests = parse_batch(&bytes, limits)?;
         for request in &requests {
             client.check_key(request.key())?;
             if !matches!(request, DataRequest::Get(..)) {
@@ -143,10 +144,11 @@ pub(crate) async fn members(
     State(http_api): State<Arc<HttpApi>>,
     request: Request,
 ) -> Response<ResponseBody> {
-    let client = client_of(&request);
+    let (client, limits) = (client_of(&request), SizeLimits::of(request.headers()));
     let body = http_api.whole_body(request).await;
     let work = async {
         let (listing, options) = parse_members(&body?.0)?;
+        limits.check(&listing.key)?;
         client.check_key(&listing.key)?;
         let key = listing.key.clone();
         let page = http_api.api.members(listing, options).await?;

@@ -15,7 +15,7 @@ use crate::adapters::clients::errors::Code;
 use crate::adapters::http::json::option_fields::{MAX_TIMEOUT_MS, MAX_TTL_MS};
 use crate::adapters::http::json::status::status as status_of;
 use crate::adapters::http::request::guard::RequiredAccess;
-use crate::domain::MAX_KEY_BYTES;
+use crate::adapters::http::request::limits::MAX_KEY_BYTES;
 
 use super::raw_values::VALUES_PATH;
 use super::routes::{Content, ROUTES, Route, WATCH_PATH};
@@ -275,7 +275,11 @@ mod tests {
                 "ExpireRequest" => fields::parse_expire(&bytes).map(drop),
                 "IncrementRequest" => member_fields::parse_increment(&bytes).map(drop),
                 "MembersRequest" => member_fields::parse_members(&bytes).map(drop),
-                "BatchRequest" => many_fields::parse_batch(&bytes).map(drop),
+                "BatchRequest" => many_fields::parse_batch(
+                    &bytes,
+                    crate::adapters::http::request::limits::SizeLimits::Http,
+                )
+                .map(drop),
                 "KeysRequest" => many_fields::parse_listing(&bytes).map(drop),
                 "CountRequest" => many_fields::parse_count(&bytes).map(drop),
                 "CopiesRequest" => fields::parse_copies(&bytes).map(drop),

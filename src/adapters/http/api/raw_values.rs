@@ -137,7 +137,6 @@ mod tests {
         ] {
             assert_eq!(parse_get(&target(path)).unwrap().0.as_bytes(), key, "{path}");
         }
-        assert!(parse_get(&target("/values/")).is_err());
     }
 
     #[test]

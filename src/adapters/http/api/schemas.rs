@@ -7,7 +7,8 @@ use crate::adapters::http::json::many_fields::MAX_OPERATIONS;
 use crate::adapters::http::json::option_fields::{MAX_PAGE_KEYS, MAX_TIMEOUT_MS, MAX_TTL_MS};
 use crate::adapters::http::json::render_cluster::state_name;
 use crate::adapters::http::metrics::exporter::STATES;
-use crate::domain::{MAX_KEY_BYTES, MAX_MEMBER_BYTES, Role};
+use crate::adapters::http::request::limits::{MAX_KEY_BYTES, MAX_MEMBER_BYTES};
+use crate::domain::Role;
 use crate::ports::LogLevel;
 
 use super::openapi::reference;

@@ -114,6 +114,7 @@ mod tests {
     use super::*;
     use crate::adapters::clients::metrics::ClientCall;
     use crate::adapters::http::metrics::exporter::CONTENT_TYPE;
+    use crate::domain::StoreStats;
     use crate::domain::{
         Access, CannotForget, Digest, Forgotten, Member, MemberState, MemoryLimit, NodeId, Phase,
         QuorumSpec, Role, StopRisk, Timestamp, TraceContext, Value,
@@ -122,8 +123,8 @@ mod tests {
     use crate::ports::{
         Answer, ClientError, ClusterStatus, ComparisonStats, Consistency, ForgetError, LogError,
         LogLevel, LogStats, MemberStatus, MockAuthenticator, MockBackupStream, MockClientApi,
-        NoLogLevel, NodeStats, NodeStatus, PeerStats, ReloadStats, RequestOptions, StoreStats,
-        SyncTimes, Verdict, WaitTimes,
+        NoLogLevel, NodeStats, NodeStatus, PeerStats, ReloadStats, RequestOptions, SyncTimes,
+        Verdict, WaitTimes,
     };
     use axum::http::{Method, StatusCode};
     use http_body_util::BodyExt;
@@ -341,6 +342,7 @@ mod tests {
             consistency: Consistency::Confirmed,
             ttl: None,
             condition: None,
+            has_redis_limits: false,
             trace: TraceContext::parse(TRACEPARENT),
         };
         api.expect_get()

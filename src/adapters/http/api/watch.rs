@@ -160,7 +160,7 @@ fn push_event(out: &mut Vec<u8>, change: &Change, position: Option<&String>) {
         Change::Added { key, .. } | Change::Removed { key } => key.member(),
         _ => None,
     };
-    data.member = member.as_deref().map(JsonBytes::of_bytes);
+    data.member = member.map(JsonBytes::of_bytes);
     let name = match change {
         Change::Reset => "reset",
         Change::Synced => "synced",

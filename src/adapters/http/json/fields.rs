@@ -370,7 +370,15 @@ pub(super) const fn options(
     timeout: Option<Duration>,
 ) -> RequestOptions {
     let (consistency, ttl, condition) = (Consistency::Default, None, None);
-    RequestOptions { quorum, timeout, consistency, ttl, condition, trace: None }
+    RequestOptions {
+        quorum,
+        timeout,
+        consistency,
+        ttl,
+        condition,
+        has_redis_limits: false,
+        trace: None,
+    }
 }
 
 fn quotable(text: &str) -> Cow<'_, str> {
@@ -520,15 +528,6 @@ mod tests {
             assert_eq!(refusal.code, Code::BadRequest);
             assert!(refusal.message.ends_with(&format!("expected {ID_FORM}")), "{body}");
         }
-    }
-
-    #[test]
-    fn keys_have_1_to_1024_bytes() {
-        assert!(wrong(r#"{"key":"","value":"v"}"#).contains("empty"));
-        let long = format!(r#"{{"key":"{}","value":"v"}}"#, "k".repeat(1_025));
-        assert!(wrong(&long).contains("1025 bytes"));
-        let longest = format!(r#"{{"key":"{}"}}"#, "k".repeat(1_024));
-        assert!(parse_key(longest.as_bytes()).is_ok());
     }
 
     #[test]

@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use crate::adapters::clients::errors::ApiError;
 use crate::adapters::entry_json::JsonBytes;
+use crate::adapters::http::request::limits::SizeLimits;
 use crate::domain::QuorumSpec;
 use crate::ports::{Listing, RequestOptions};
 
@@ -25,7 +26,7 @@ const LIST_FORM: &str = r#"an object, optionally with "prefix": string, "limit":
 const COUNT_FORM: &str = r#"an object, optionally with "prefix": string"#;
 
 /// Parses the operations of a batch. If one is invalid, all are refused.
-pub(crate) fn parse_batch(body: &[u8]) -> Result<Vec<DataRequest>, ApiError> {
+pub(crate) fn parse_batch(body: &[u8], limits: SizeLimits) -> Result<Vec<DataRequest>, ApiError> {
     let fields: BatchFields<'_> = parse(body, BATCH_FORM, "")?;
     let count = fields.operations.len();
     if !(1..=MAX_OPERATIONS).contains(&count) {
@@ -36,7 +37,7 @@ pub(crate) fn parse_batch(body: &[u8]) -> Result<Vec<DataRequest>, ApiError> {
         let wrong = |error: ApiError| {
             ApiError::bad_request(format!("operation {number}: {}", error.message))
         };
-        let mut request = operation.request().map_err(wrong)?;
+        let mut request = operation.request().and_then(|it| it.within(limits)).map_err(wrong)?;
         let options = match &mut request {
             DataRequest::Get(_, options)
             | DataRequest::Remove(_, options)
@@ -149,7 +150,7 @@ mod tests {
         let body = br#"{"operations":[{"get":{"key":"a"}},{"add":{"key":"b","value":"v","quorum":1,
             "ttl_ms":5}},{"remove":{"key":"c"}},{"expire":{"key":"d","ttl_ms":null}}],"quorum":"all"}"#;
         let all = Some(QuorumSpec::All);
-        let requests = parse_batch(body).unwrap();
+        let requests = parse_batch(body, SizeLimits::Http).unwrap();
         let [
             DataRequest::Get(_, get),
             DataRequest::Add(add),
@@ -178,7 +179,7 @@ mod tests {
             (r#"{"operations":[{"take":{"key":"a"}}]}"#, "unknown variant `take`"),
             (r#"{"operations":[{"get":{"key":"a"}}],"more":1}"#, "unknown field `more`"),
         ] {
-            let refused = parse_batch(body.as_bytes()).unwrap_err();
+            let refused = parse_batch(body.as_bytes(), SizeLimits::Http).unwrap_err();
             assert!(refused.message.contains(said), "{}", refused.message);
         }
     }

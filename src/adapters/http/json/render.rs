@@ -169,7 +169,7 @@ fn push_status_and_key(out: &mut Vec<u8>, key: &Key, verdict: Verdict) {
     push_key(out, key);
     if let Some(member) = key.member() {
         out.extend_from_slice(br#","member":"#);
-        push_bytes(out, &member);
+        push_bytes(out, member);
     }
 }
 
@@ -196,7 +196,7 @@ pub(crate) fn members(key: &Key, page: &MemberPage) -> Response<ResponseBody> {
     out.extend_from_slice(br#","members":["#);
     push_list(&mut out, &page.members, |out, (member, found)| {
         out.extend_from_slice(br#"{"member":"#);
-        push_bytes(out, &member.member().unwrap_or_default());
+        push_bytes(out, member.member().unwrap_or_default());
         out.extend_from_slice(br#","value":"#);
         push_value(out, Some(&found.value));
         out.extend_from_slice(br#","timestamp":"#);
@@ -205,7 +205,7 @@ pub(crate) fn members(key: &Key, page: &MemberPage) -> Response<ResponseBody> {
     });
     out.extend_from_slice(br#"],"next":"#);
     match page.next.as_ref().and_then(Key::member) {
-        Some(next) => push_bytes(&mut out, &next),
+        Some(next) => push_bytes(&mut out, next),
         None => out.extend_from_slice(b"null"),
     }
     if let Some(expires) = page.answer.expires {

@@ -396,10 +396,9 @@ fn present(members: &[MemberStatus]) -> impl Iterator<Item = &MemberStatus> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::domain::StoreStats;
     use crate::domain::{Digest, Member, MemoryLimit, NodeId, Phase};
-    use crate::ports::{
-        ClusterStatus, DeliveryStats, MockClientApi, NodeStatus, PeerStats, StoreStats,
-    };
+    use crate::ports::{ClusterStatus, DeliveryStats, MockClientApi, NodeStatus, PeerStats};
     use std::collections::{BTreeMap, BTreeSet};
 
     /// The type and the labels of each metric. The names are those of the samples, without the suffixes of

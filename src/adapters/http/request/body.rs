@@ -16,6 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::adapters::clients::errors::{ApiError, Code};
 use crate::adapters::http::LiveOptions;
+use crate::adapters::http::request::limits::{MAX_LARGE_BODY_BYTES, SizeLimits};
 
 use super::headers::find_header;
 use crate::adapters::clients::admission::{BodyMemory, RequestSlots, ReservedMemory};
@@ -41,7 +42,8 @@ pub(crate) async fn read<'a, B: Body<Data = Bytes> + Unpin>(
     waited: &mut Duration,
 ) -> Result<HeldBody<'a>, ApiError> {
     check_encoding(headers)?;
-    let max = options.max_body_bytes();
+    let is_large = SizeLimits::of(headers) == SizeLimits::Redis;
+    let max = if is_large { MAX_LARGE_BODY_BYTES } else { options.max_body_bytes() };
     let declared = declared_length(headers);
     let too_long = declared.is_some_and(|length| length > max as u64);
     if too_long && expects_continue(headers) {

@@ -4,4 +4,5 @@ pub(crate) mod body;
 pub(crate) mod guard;
 pub(crate) mod headers;
 pub(crate) mod identity;
+pub(crate) mod limits;
 pub(crate) mod origins;

@@ -107,7 +107,7 @@ pub(crate) fn preflight_answer<B: Default>() -> Response<B> {
         (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, PUT, DELETE"),
         (
             header::ACCESS_CONTROL_ALLOW_HEADERS,
-            "authorization, content-type, last-event-id, traceparent, x-request-id",
+            "authorization, content-type, lally-limits, last-event-id, traceparent, x-request-id",
         ),
         (header::ACCESS_CONTROL_MAX_AGE, "600"),
     ] {

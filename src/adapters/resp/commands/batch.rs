@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::adapters::clients::errors::Code;
 use crate::adapters::clients::reply_budget::{Reservation, UNCOUNTED_BYTES};
+use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::parser::Argument;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::Shared;
@@ -27,6 +28,12 @@ const FORM: u8 = 1;
 
 /// When the replies have this length, the rest of the commands is carried out later, unless this is a transaction.
 const MAX_REPLY_BYTES: usize = 4 << 20;
+
+/// The same when so many entries are written. That takes about 50 ms, and other clients wait meanwhile.
+const MAX_WRITES: usize = 16_384;
+
+/// A popped element takes about as long as so many bytes. So many elements count at most.
+const POPPED: (usize, usize) = (64, 4_000_000);
 
 /// The outcome of a command that is carried out later.
 const LATER: u8 = u8::MAX;
@@ -92,6 +99,18 @@ impl Batch {
         })
     }
 
+    /// Whether a command that finds nothing to take is left for later. If it is alone, the connection is trying it.
+    fn may_wait(&self, command: &Command) -> bool {
+        command.has(Flags::BLOCKS) && self.watched.is_none() && self.commands.len() > 1
+    }
+
+    /// Takes the first command out, if it is one that waits for others.
+    pub(crate) fn take_blocking(&mut self) -> Option<(&'static Command, Vec<Bytes>)> {
+        self.commands.first().filter(|(command, _)| command.has(Flags::BLOCKS))?;
+        let (command, range) = self.commands.remove(0);
+        Some((command, self.arguments_of(&range).map(|text| self.buffer.slice_ref(text)).collect()))
+    }
+
     fn arguments_of(&self, range: &Range<usize>) -> impl Iterator<Item = &[u8]> {
         let places = self.arguments.get(range.clone()).unwrap_or_default();
         places.iter().map(|place| self.buffer.get(place.clone()).unwrap_or_default())
@@ -152,9 +171,10 @@ impl Program for Batch {
             lacked_room: false,
         };
         let mut arguments: Vec<&[u8]> = Vec::with_capacity(8);
-        let mut is_kept = true;
+        let (mut is_kept, written_before) = (true, context.data.written());
         for (command, range) in &self.commands {
-            let is_long = context.reply.bytes.len() > MAX_REPLY_BYTES;
+            let is_long = context.reply.bytes.len() > MAX_REPLY_BYTES
+                || context.data.written() > written_before + MAX_WRITES;
             // Each program has time for one long script.
             let is_slow = command.group == "scripting" && context.scripts_end.is_some();
             if self.watched.is_none() && (is_long || is_slow) {
@@ -181,6 +201,12 @@ impl Program for Batch {
                     break;
                 }
                 Err(error) => outcomes.push(outcome_of(&error)),
+                // The connection waits, and then goes on with the rest.
+                Ok(()) if self.may_wait(command) && context.reply.is_nothing_from(begun) => {
+                    context.reply.truncate(begun);
+                    outcomes.resize(self.commands.len(), LATER);
+                    break;
+                }
                 Ok(()) => outcomes.push(0),
             }
         }
@@ -196,6 +222,16 @@ impl Program for Batch {
     fn writes(&self) -> bool {
         self.commands.iter().any(|(command, _)| command.has(Flags::WRITES | Flags::PUBSUB))
             || self.watched.is_some()
+    }
+
+    fn bytes(&self) -> usize {
+        // If the reply to a pop comes too late, its elements are lost.
+        let pops = self.commands.iter().filter(|(command, _)| command.has(Flags::POPS_MANY));
+        let counts = pops.filter_map(|(_, range)| {
+            let count = parse_integer(self.arguments_of(range).skip(2).last()?)?;
+            Some(usize::try_from(count).ok()?.min(POPPED.1))
+        });
+        self.buffer.len() + POPPED.0 * counts.fold(0, |all, count| POPPED.1.min(all + count))
     }
 
     fn keys(&self) -> Vec<Key> {

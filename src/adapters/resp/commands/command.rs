@@ -46,6 +46,8 @@ impl Flags {
     pub(crate) const PATTERNS: u32 = 1 << 15;
     /// Concerns the keys that match its option `MATCH`.
     pub(crate) const MATCHES: u32 = 1 << 16;
+    /// Its last argument may be a number of elements that it removes and returns.
+    pub(crate) const POPS_MANY: u32 = 1 << 17;
 
     /// Their names in Redis.
     const NAMES: [(u32, &'static str); 6] = [

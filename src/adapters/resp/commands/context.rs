@@ -5,9 +5,7 @@ use std::time::Instant;
 use crate::adapters::resp::protocol::numbers::{parse_float, parse_integer};
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::Shared;
-use crate::domain::{
-    Access, Found, Key, KeyType, MemberOrder, MemberSlice, OpKind, Timestamp, Value, ValueKind,
-};
+use crate::domain::{Access, Collection, Key, KeyType, OpKind, Timestamp};
 use crate::ports::Transaction;
 
 use super::command::{Command, Flags, Run};
@@ -82,13 +80,26 @@ impl Context<'_> {
         databases::key(self.db, name)
     }
 
-    /// The value of a string.
-    pub(crate) fn string(&mut self, key: &Key) -> Result<Option<Found>, CommandError> {
-        let found = self.data.get(key);
-        if found.is_none() && self.data.key_type(key).is_some() {
+    /// Passes the value of a string to `read`, if the key exists.
+    pub(crate) fn read_string<T>(
+        &mut self,
+        key: &Key,
+        read: impl FnOnce(&mut Reply, Option<&[u8]>) -> T,
+    ) -> Result<T, CommandError> {
+        let (record, now) = (self.data.record(key), self.data.now());
+        let value = record.as_ref().and_then(|record| record.value(now));
+        if value.is_none() && record.as_ref().is_some_and(|record| record.key_type(now).is_some()) {
             return Err(CommandError::WRONG_TYPE);
         }
-        Ok(found)
+        Ok(read(&mut self.reply, value.as_deref()))
+    }
+
+    /// Replies with the value of a string. Returns whether it exists.
+    pub(crate) fn reply_string(&mut self, key: &Key) -> Result<bool, CommandError> {
+        self.read_string(key, |reply, value| {
+            reply.optional(value);
+            value.is_some()
+        })
     }
 
     /// Whether a key exists. If it does, it must have this type.
@@ -100,33 +111,37 @@ impl Context<'_> {
         }
     }
 
-    /// As [`has_type`](Self::has_type). But a client that waits for something to take does not mind other types.
-    pub(crate) fn can_take(&mut self, key: &Key, wanted: KeyType) -> Result<bool, CommandError> {
-        if self.is_waiting {
-            Ok(self.data.key_type(key) == Some(wanted))
-        } else {
-            self.has_type(key, wanted)
-        }
-    }
-
-    /// All members of a key of this type, in the order of their names.
-    pub(crate) fn members(
+    /// The members of a key of this type. A key that does not exist has none.
+    pub(crate) fn collection(
         &mut self,
         key: &Key,
         wanted: KeyType,
-    ) -> Result<Vec<(Key, Found)>, CommandError> {
-        if !self.has_type(key, wanted)? {
-            return Ok(Vec::new());
-        }
-        Ok(self.data.members(&MemberSlice::all(key.clone(), MemberOrder::Name)))
+    ) -> Result<Collection, CommandError> {
+        let Some(record) = self.data.record(key) else { return Ok(Collection::default()) };
+        record.collection(wanted, self.data.now()).ok_or(CommandError::WRONG_TYPE)
     }
 
-    /// The number of members of a key of this type.
-    pub(crate) fn len(&mut self, key: &Key, wanted: KeyType) -> Result<usize, CommandError> {
-        if !self.has_type(key, wanted)? {
-            return Ok(0);
+    /// As [`collection`](Self::collection). But a client that waits for something to take does not mind other types.
+    pub(crate) fn source(
+        &mut self,
+        key: &Key,
+        wanted: KeyType,
+    ) -> Result<Collection, CommandError> {
+        self.collection(key, wanted)
+            .or_else(|error| if self.is_waiting { Ok(Collection::default()) } else { Err(error) })
+    }
+
+    /// Removes members that exist.
+    pub(crate) fn remove_members(
+        &mut self,
+        key: &Key,
+        names: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Done {
+        for name in names {
+            self.data.remove(&key.with_member(name)?);
+            self.data.check_writes()?;
         }
-        Ok(self.data.count(&MemberSlice::all(key.clone(), MemberOrder::Name)))
+        Ok(())
     }
 
     /// Removes a key, whatever it holds. Returns whether it existed.
@@ -138,26 +153,10 @@ impl Context<'_> {
         existed
     }
 
-    /// Removes a member. Returns its value, if it existed.
-    pub(crate) fn remove_member(&mut self, member: &Key) -> Option<Found> {
-        let found = self.data.get(member);
-        if found.is_some() {
-            self.data.remove(member);
-        }
-        found
-    }
-
     /// Milliseconds since the Unix epoch.
     pub(crate) fn now_ms(&self) -> i64 {
         to_ms(self.data.now())
     }
-}
-
-/// A string with these bytes. HTTP clients see it as text if it is UTF-8.
-pub(crate) fn string_value(bytes: &[u8], until: Option<Timestamp>) -> Value {
-    let text = Value::from_parts(ValueKind::Text as u32, bytes, until);
-    let binary = || Value::from_parts(ValueKind::Binary as u32, bytes, until);
-    text.or_else(binary).unwrap_or_else(|| Value::binary(bytes))
 }
 
 pub(crate) fn check_arity(command: &Command, arguments: usize) -> Done {
@@ -201,38 +200,4 @@ pub(crate) const fn to_ms(time: Timestamp) -> i64 {
 /// The time at this many milliseconds since the Unix epoch. It ends in the year 2554.
 pub(crate) fn from_ms(ms: i64) -> Timestamp {
     Timestamp::from_nanos(u64::try_from(ms).unwrap_or_default().saturating_mul(1_000_000))
-}
-
-/// The part of a list that two indexes select. Negative ones count from the end.
-pub(crate) fn index_range(start: i64, stop: i64, len: usize) -> (usize, usize) {
-    let end = i64::try_from(len).unwrap_or(i64::MAX);
-    let place = |index: i64| if index < 0 { (end + index).max(0) } else { index };
-    let stop = if stop < -end { -1 } else { place(stop) };
-    let (from, to) = (place(start), stop.min(end - 1));
-    if from > to || from >= end {
-        return (0, 0);
-    }
-    let count = usize::try_from(to - from + 1).unwrap_or_default();
-    (usize::try_from(from).unwrap_or_default(), count)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn indexes_select_what_they_do_in_redis() {
-        for ((start, stop, len), expected) in [
-            ((0, -1, 5), (0, 5)),
-            ((1, 2, 5), (1, 2)),
-            ((-2, -1, 5), (3, 2)),
-            ((-100, 100, 5), (0, 5)),
-            ((0, -6, 5), (0, 0)),
-            ((5, 10, 5), (0, 0)),
-            ((3, 1, 5), (0, 0)),
-            ((0, -1, 0), (0, 0)),
-        ] {
-            assert_eq!(index_range(start, stop, len), expected, "{start} {stop} {len}");
-        }
-    }
 }

@@ -4,10 +4,10 @@
 
 use crate::adapters::resp::protocol::reply::CommandError;
 pub(crate) use crate::domain::{DATABASES, database_prefix as prefix};
-use crate::domain::{Key, without_database};
+use crate::domain::{Key, split_database};
 
 pub(crate) fn key(db: u32, name: &[u8]) -> Result<Key, CommandError> {
-    if db == 0 || name.is_empty() {
+    if db == 0 {
         return Ok(Key::new(name)?);
     }
     Ok(Key::new([&prefix(db), name].concat())?)
@@ -15,10 +15,8 @@ pub(crate) fn key(db: u32, name: &[u8]) -> Result<Key, CommandError> {
 
 /// The name of a key in this database. `None` if it belongs to another one.
 pub(crate) fn name(db: u32, key: &Key) -> Option<&[u8]> {
-    if db == 0 {
-        return Some(key.as_bytes()).filter(|name| without_database(name).len() == name.len());
-    }
-    key.as_bytes().strip_prefix(prefix(db).as_slice())
+    let (database, name) = split_database(key.as_bytes());
+    (database == db).then_some(name)
 }
 
 #[cfg(test)]
@@ -32,6 +30,6 @@ mod tests {
         assert_eq!((name(0, &first), name(1, &second)), (Some(&b"a"[..]), Some(&b"a"[..])));
         assert_eq!((name(0, &second), name(1, &first)), (None, None));
         assert_eq!(name(1, &key(11, b"a").unwrap()), None);
-        assert!(key(1, b"").is_err());
+        assert_eq!(name(1, &key(1, b"").unwrap()), Some(&b""[..]));
     }
 }

@@ -1,11 +1,12 @@
 //! Commands for hashes. HTTP clients see them as maps.
 
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::domain::{Found, Key, KeyType};
+use crate::domain::data::{Element, string};
+use crate::domain::{Key, KeyType};
 use crate::ports::{ClientError, Refusal};
 
-use super::context::{Context, Done, float, integer, is, string_value};
-use super::members::{self, name};
+use super::context::{Context, Done, float, integer, is};
+use super::members;
 use super::strings::add_float_text;
 
 /// A field, if the key is a hash or does not exist.
@@ -14,8 +15,8 @@ fn field(c: &mut Context<'_>, key: &Key, name: &[u8]) -> Result<Key, CommandErro
     Ok(key.with_member(name)?)
 }
 
-pub(crate) fn push(reply: &mut Reply, found: &Found) {
-    reply.bulk(found.value.as_bytes());
+fn push(reply: &mut Reply, field: &Element<'_>) {
+    reply.bulk(field.value());
 }
 
 /// `HSET`, `HMSET` and `HSETNX`.
@@ -33,7 +34,7 @@ pub(crate) fn hset(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         let is_new = c.data.get(&field).is_none();
         new += i64::from(is_new);
         if is_new || !if_absent {
-            c.data.set(&field, string_value(pair[1], None))?;
+            c.data.set(&field, string::value(pair[1], None))?;
         }
     }
     if returns_ok {
@@ -45,24 +46,23 @@ pub(crate) fn hset(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 }
 
 pub(crate) fn hget(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    let field = field(c, &key, a[2])?;
-    let found = c.data.get(&field);
-    match a[0].to_ascii_lowercase().as_slice() {
-        b"hexists" => c.reply.boolean(found.is_some()),
-        b"hstrlen" => c.reply.count(found.map_or(0, |found| found.value.as_bytes().len())),
-        _ => c.reply.optional(found.as_ref().map(|found| found.value.as_bytes())),
+    let fields = c.collection(&c.key(a[1])?, KeyType::Map)?;
+    let value = fields.get(a[2]).map(|field| field.value());
+    if is(a[0], "hget") {
+        c.reply.optional(value);
+    } else if is(a[0], "hexists") {
+        c.reply.boolean(value.is_some());
+    } else {
+        c.reply.count(value.map_or(0, |value| value.len()));
     }
     Ok(())
 }
 
 pub(crate) fn hmget(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    c.has_type(&key, KeyType::Map)?;
+    let fields = c.collection(&c.key(a[1])?, KeyType::Map)?;
     c.reply.array(a.len() - 2);
     for name in &a[2..] {
-        let found = c.data.get(&key.with_member(name)?);
-        c.reply.optional(found.as_ref().map(|found| found.value.as_bytes()));
+        c.reply.optional(fields.get(name).map(|field| field.value()));
     }
     Ok(())
 }
@@ -70,41 +70,29 @@ pub(crate) fn hmget(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 /// `HGETALL`, `HKEYS` and `HVALS`.
 pub(crate) fn hgetall(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let (fields, values) = (!is(a[0], "hvals"), !is(a[0], "hkeys"));
-    let key = c.key(a[1])?;
-    let members = c.members(&key, KeyType::Map)?;
+    let members = c.collection(&c.key(a[1])?, KeyType::Map)?;
     if fields && values {
         c.reply.map(members.len());
     } else {
         c.reply.array(members.len());
     }
-    for (member, found) in members {
+    for member in members.elements() {
         if fields {
-            c.reply.bulk(name(&member));
+            c.reply.bulk(member.name());
         }
         if values {
-            push(&mut c.reply, &found);
+            push(&mut c.reply, &member);
         }
     }
     Ok(())
 }
 
 pub(crate) fn hlen(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    let len = c.len(&key, KeyType::Map)?;
-    c.reply.count(len);
-    Ok(())
+    members::len(c, a, KeyType::Map)
 }
 
 pub(crate) fn hdel(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    c.has_type(&key, KeyType::Map)?;
-    let mut count = 0;
-    for name in &a[2..] {
-        let field = key.with_member(name)?;
-        count += usize::from(c.remove_member(&field).is_some());
-    }
-    c.reply.count(count);
-    Ok(())
+    members::remove(c, a, KeyType::Map)
 }
 
 pub(crate) fn hincrby(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -129,9 +117,12 @@ pub(crate) fn hincrbyfloat(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
     let field = field(c, &key, a[2])?;
     let found = c.data.get(&field);
-    let text =
-        add_float_text(found.as_ref(), by, CommandError::new("ERR hash value is not a float"))?;
-    c.data.set(&field, string_value(text.as_bytes(), None))?;
+    let text = add_float_text(
+        found.as_ref().map(|it| it.value.as_bytes()),
+        by,
+        CommandError::new("ERR hash value is not a float"),
+    )?;
+    c.data.set(&field, string::value(text.as_bytes(), None))?;
     c.reply.bulk(text);
     Ok(())
 }

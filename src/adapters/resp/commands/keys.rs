@@ -2,7 +2,7 @@
 
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::{Key, KeyType, MemberOrder, MemberSlice, Value, ValueKind};
+use crate::domain::{Key, KeyType, Value};
 
 use super::context::{Context, Done, from_ms, integer, is, to_ms};
 use super::databases;
@@ -125,9 +125,9 @@ fn copy_key(c: &mut Context<'_>, from: &Key, to: &Key) -> Done {
         // The expiry in the value may have been changed or removed since.
         return Ok(c.data.set(to, found.value.with_expiry(until))?);
     }
-    for (member, found) in c.data.members(&MemberSlice::all(from.clone(), MemberOrder::Name)) {
-        let member = to.with_member(member.member().unwrap_or_default())?;
-        c.data.set(&member, found.value)?;
+    let Some(key_type) = c.data.key_type(from) else { return Ok(()) };
+    for member in c.collection(from, key_type)?.elements() {
+        c.data.set(&to.with_member(member.name())?, member.to_value())?;
     }
     if until.is_some() {
         c.data.expire(to, until);
@@ -240,14 +240,7 @@ pub(crate) fn memory(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         c.reply.null();
         return Ok(());
     }
-    let own = c.data.get(&key).map(|found| (key.clone(), found));
-    let members = c.data.members(&MemberSlice::all(key, MemberOrder::Name));
-    let bytes = own.into_iter().chain(members).map(|(key, found)| {
-        let is_shared = found.value.kind() == ValueKind::Nothing;
-        let value = if is_shared { 0 } else { found.value.as_bytes().len() };
-        key.stored().len() + value + 64
-    });
-    let bytes = bytes.sum();
-    c.reply.count(bytes);
+    let bytes = c.data.record(&key).map_or(0, |record| record.memory_bytes());
+    c.reply.integer(bytes.cast_signed());
     Ok(())
 }

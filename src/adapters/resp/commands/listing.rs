@@ -5,73 +5,56 @@ use rand::seq::IndexedRandom;
 
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::{Cursor, KeyPage};
+use crate::domain::{Cursor, Key, KeyPage};
 use crate::ports::Listing;
 
 use super::context::{Context, Done, is, positive};
 use super::databases;
 use super::strings::type_name;
 
-/// How many keys are listed at a time when all are wanted.
-const PAGE: usize = 10_000;
-
-/// All keys of the present database with this prefix, page by page, until `visit` has enough.
-fn visit_keys(c: &mut Context<'_>, prefix: &[u8], mut visit: impl FnMut(&[u8]) -> bool) {
-    let db = c.db;
-    let prefix = [&databases::prefix(db), prefix].concat();
-    let mut from = Some(Cursor::default());
-    while let Some(next) = from {
-        let listing = Listing { prefix: prefix.clone(), from: next, limit: PAGE };
-        let page = c.data.list(&listing);
-        for key in &page.keys {
-            if databases::name(db, key).is_some_and(&mut visit) {
-                return;
-            }
+/// The first keys with a prefix in the order of a listing, from a place on. Only those of a database, if one is given.
+fn keys_from(
+    c: &mut Context<'_>,
+    db: Option<u32>,
+    prefix: &[u8],
+    from: Cursor,
+    limit: usize,
+) -> Vec<Key> {
+    let prefix = [&databases::prefix(db.unwrap_or(0)), prefix].concat();
+    let (mut listing, mut keys) = (Listing { prefix, from, limit }, Vec::new());
+    loop {
+        let page = c.data.list(db, &listing);
+        keys.extend(page.keys);
+        match page.next.filter(|_| keys.len() < limit) {
+            Some(next) => listing.from = next,
+            None => return keys,
         }
-        from = page.next;
     }
 }
 
 pub(crate) fn keys(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let (pattern, mut found) = (Glob::new(a[1])?, Vec::new());
-    visit_keys(c, pattern.prefix(), |name| {
-        if pattern.matches(name) {
-            found.push(name.to_vec());
-        }
-        false
-    });
-    c.reply.strings(&found);
+    let (pattern, db) = (Glob::new(a[1])?, c.db);
+    let keys = keys_from(c, Some(db), pattern.prefix(), Cursor::default(), usize::MAX);
+    let names = keys.iter().filter_map(|key| databases::name(db, key));
+    c.reply.strings(&names.filter(|name| pattern.matches(name)).collect::<Vec<_>>());
     Ok(())
 }
 
 pub(crate) fn dbsize(c: &mut Context<'_>, _: &[&[u8]]) -> Done {
-    let mut count = 0;
-    visit_keys(c, b"", |_| {
-        count += 1;
-        false
-    });
-    c.reply.integer(count);
+    let count = c.data.count_keys(c.db);
+    c.reply.integer(count.cast_signed());
     Ok(())
 }
 
 pub(crate) fn randomkey(c: &mut Context<'_>, _: &[&[u8]]) -> Done {
-    // The order of a listing is that of hashes, so the first key behind a random place is a random key.
-    let (db, random) = (c.db, rand::rng().random_range(0..1_u64 << 48));
-    let start = random.to_string().parse().unwrap_or_default();
-    let prefix = databases::prefix(db);
-    let mut found = None;
-    for first in [start, Cursor::default()] {
-        let mut from = Some(first);
-        while let Some(next) = from.filter(|_| found.is_none()) {
-            let listing = Listing { prefix: prefix.clone(), from: next, limit: 16 };
-            let page = c.data.list(&listing);
-            let names: Vec<_> =
-                page.keys.iter().filter_map(|key| databases::name(db, key)).collect();
-            found = names.choose(&mut rand::rng()).map(|name| name.to_vec());
-            from = page.next;
-        }
+    // The order of a listing is that of hashes, so the first keys behind a random place are random keys.
+    let (db, mut random) = (c.db, rand::rng());
+    let place = c.data.random_place(db, random.random());
+    let mut keys = keys_from(c, Some(db), b"", place, 2);
+    if keys.is_empty() {
+        keys = keys_from(c, Some(db), b"", Cursor::default(), 2);
     }
-    c.reply.optional(found);
+    c.reply.optional(keys.choose(&mut random).and_then(|key| databases::name(db, key)));
     Ok(())
 }
 
@@ -81,16 +64,9 @@ pub(crate) fn flush(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => {}
         _ => return Err(CommandError::SYNTAX),
     }
-    let is_all = is(a[0], "flushall");
-    let prefix = if is_all { Vec::new() } else { databases::prefix(c.db) };
-    let (mut keys, mut from) = (Vec::new(), Some(Cursor::default()));
-    while let Some(next) = from {
-        let page = c.data.list(&Listing { prefix: prefix.clone(), from: next, limit: PAGE });
-        keys.extend(page.keys);
-        from = page.next;
-    }
-    for key in keys.iter().filter(|key| is_all || databases::name(c.db, key).is_some()) {
-        c.data.remove(key);
+    let db = Some(c.db).filter(|_| !is(a[0], "flushall"));
+    for key in keys_from(c, db, b"", Cursor::default(), usize::MAX) {
+        c.data.remove(&key);
     }
     c.reply.ok();
     Ok(())
@@ -150,7 +126,7 @@ pub(crate) fn scan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let prefix = options.prefix();
     let prefix = [&databases::prefix(db), prefix].concat();
     let list = |from, limit| {
-        let mut page = c.data.list(&Listing { prefix: prefix.clone(), from, limit });
+        let mut page = c.data.list(Some(db), &Listing { prefix: prefix.clone(), from, limit });
         page.keys.retain(|key| {
             let has_type = |wanted: &String| type_name(c.data.key_type(key)) == wanted;
             databases::name(db, key).is_some_and(|name| options.matches(name))
@@ -160,8 +136,7 @@ pub(crate) fn scan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     };
     let from = options.cursor.to_string().parse::<Cursor>();
     let page = from.map(|from| KeyPage::fill(from, options.count, list)).unwrap_or_default();
-    let names = page.keys.iter().filter_map(|key| databases::name(db, key));
-    let found: Vec<_> = names.map(<[u8]>::to_vec).collect();
+    let found: Vec<_> = page.keys.iter().filter_map(|key| databases::name(db, key)).collect();
     c.reply.array(2);
     c.reply.bulk(page.next.map_or("0".to_owned(), |next| next.to_string()));
     c.reply.strings(&found);

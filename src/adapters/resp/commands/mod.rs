@@ -13,6 +13,8 @@
 pub(crate) mod batch;
 pub(crate) mod command;
 pub(crate) mod context;
+#[cfg(test)]
+mod costs;
 pub(crate) mod databases;
 mod general;
 mod hashes;

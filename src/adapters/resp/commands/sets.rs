@@ -1,18 +1,12 @@
 //! Commands for sets.
 
-use std::collections::BTreeSet;
-
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::{Key, KeyType, Value};
+use crate::domain::data::set::Combination;
+use crate::domain::data::{Element, Unpacked};
+use crate::domain::{Collection, KeyType, Value};
 
 use super::context::{Context, Done, is, positive};
-use super::members::{self, name};
-
-/// An element, if the key is a set or does not exist.
-fn element(c: &mut Context<'_>, key: &Key, name: &[u8]) -> Result<Key, CommandError> {
-    c.has_type(key, KeyType::Set)?;
-    Ok(key.with_member(name)?)
-}
+use super::members;
 
 pub(crate) fn sadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
@@ -30,71 +24,50 @@ pub(crate) fn sadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 }
 
 pub(crate) fn srem(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    c.has_type(&key, KeyType::Set)?;
-    let mut count = 0;
-    for name in &a[2..] {
-        let element = key.with_member(name)?;
-        count += usize::from(c.remove_member(&element).is_some());
-    }
-    c.reply.count(count);
-    Ok(())
+    members::remove(c, a, KeyType::Set)
 }
 
 /// `SISMEMBER` and `SMISMEMBER`.
 pub(crate) fn sismember(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    c.has_type(&key, KeyType::Set)?;
+    let set = c.collection(&c.key(a[1])?, KeyType::Set)?;
     if is(a[0], "smismember") {
         c.reply.array(a.len() - 2);
     }
     for name in &a[2..] {
-        let is_in = c.data.get(&key.with_member(name)?).is_some();
-        c.reply.boolean(is_in);
+        c.reply.boolean(set.contains(name));
     }
     Ok(())
 }
 
 pub(crate) fn smembers(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    let members = c.members(&key, KeyType::Set)?;
-    c.reply.set(members.len());
-    for (member, _) in &members {
-        c.reply.bulk(name(member));
-    }
+    let set = c.collection(&c.key(a[1])?, KeyType::Set)?;
+    c.reply.set(set.len());
+    set.names().for_each(|name| c.reply.bulk(name));
     Ok(())
 }
 
 pub(crate) fn scard(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    let len = c.len(&key, KeyType::Set)?;
-    c.reply.count(len);
-    Ok(())
+    members::len(c, a, KeyType::Set)
 }
 
 pub(crate) fn spop(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    let members = match a.get(2..).unwrap_or_default() {
-        [] => {
-            let member = members::random(c, &key, KeyType::Set)?;
-            c.reply.optional(member.as_ref().map(|(member, _)| name(member)));
-            Vec::from_iter(member)
-        }
-        [count] => {
-            let count = i64::try_from(positive(count)?).unwrap_or(i64::MAX);
-            let members = members::random_some(c, &key, KeyType::Set, count)?;
-            c.reply.set(members.len());
-            for (member, _) in &members {
-                c.reply.bulk(name(member));
-            }
-            members
-        }
+    let count = match a.get(2..).unwrap_or_default() {
+        [] => None,
+        [count] => Some(i64::try_from(positive(count)?).unwrap_or(i64::MAX)),
         _ => return Err(CommandError::SYNTAX),
     };
-    for (member, _) in &members {
-        c.data.remove(member);
+    let key = c.key(a[1])?;
+    let set = c.collection(&key, KeyType::Set)?;
+    let taken = members::random(&set, count.unwrap_or(1));
+    match count {
+        Some(_) => c.reply.set(taken.len()),
+        None if taken.is_empty() => c.reply.null(),
+        None => {}
     }
-    Ok(())
+    for member in &taken {
+        c.reply.bulk(member.name());
+    }
+    c.remove_members(&key, taken.iter().map(Element::name))
 }
 
 pub(crate) fn srandmember(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -111,7 +84,8 @@ pub(crate) fn smove(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         c.reply.boolean(false);
         return Ok(());
     }
-    let (source, target) = (element(c, &from, a[3])?, element(c, &to, a[3])?);
+    c.has_type(&to, KeyType::Set)?;
+    let (source, target) = (from.with_member(a[3])?, to.with_member(a[3])?);
     let is_in = c.data.get(&source).is_some();
     if is_in && from != to {
         c.data.remove(&source);
@@ -123,73 +97,60 @@ pub(crate) fn smove(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     Ok(())
 }
 
-/// How sets are combined.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Combination {
-    Union,
-    Intersection,
-    Difference,
-}
-
-impl Combination {
-    fn of(command: &[u8]) -> Self {
-        match command.to_ascii_lowercase().get(..4) {
-            Some(b"sint") => Self::Intersection,
-            Some(b"sdif") => Self::Difference,
-            _ => Self::Union,
-        }
+/// How a command such as `SINTER` or `ZDIFFSTORE` combines sets.
+pub(crate) fn combination(command: &[u8]) -> Combination {
+    match command.get(1).map(u8::to_ascii_lowercase) {
+        Some(b'i') => Combination::Intersection,
+        Some(b'd') => Combination::Difference,
+        _ => Combination::Union,
     }
 }
 
-fn combined(
-    c: &mut Context<'_>,
-    how: Combination,
-    names: &[&[u8]],
-) -> Result<BTreeSet<Vec<u8>>, CommandError> {
-    let mut result: Option<BTreeSet<Vec<u8>>> = None;
-    for key in names {
-        let key = c.key(key)?;
-        let members = c.members(&key, KeyType::Set)?;
-        let members: BTreeSet<_> = members.iter().map(|(member, _)| name(member)).collect();
-        result = Some(match (result, how) {
-            (None, _) => members,
-            (Some(mut all), Combination::Union) => {
-                all.extend(members);
-                all
-            }
-            (Some(mut all), Combination::Intersection) => {
-                all.retain(|member| members.contains(member));
-                all
-            }
-            (Some(mut all), Combination::Difference) => {
-                all.retain(|member| !members.contains(member));
-                all
-            }
-        });
-    }
-    Ok(result.unwrap_or_default())
+fn sets(c: &mut Context<'_>, names: &[&[u8]]) -> Result<Vec<Collection>, CommandError> {
+    names.iter().map(|name| c.collection(&c.key(name)?, KeyType::Set)).collect()
+}
+
+fn combined(sets: &[Collection], how: Combination) -> Vec<Unpacked<'_>> {
+    let mut names = Vec::new();
+    how.visit(sets, |found| {
+        names.extend(found.first().map(|(_, member)| member.name()));
+        true
+    });
+    names
 }
 
 /// `SINTER`, `SUNION` and `SDIFF`.
 pub(crate) fn combine(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let members = combined(c, Combination::of(a[0]), &a[1..])?;
-    c.reply.set(members.len());
-    for member in &members {
-        c.reply.bulk(member);
+    let sets = sets(c, &a[1..])?;
+    let names = combined(&sets, combination(a[0]));
+    c.reply.set(names.len());
+    for name in names {
+        c.reply.bulk(name);
     }
     Ok(())
 }
 
 /// `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE`.
 pub(crate) fn combine_store(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let members = combined(c, Combination::of(a[0]), &a[2..])?;
+    let sets = sets(c, &a[2..])?;
+    let names = combined(&sets, combination(a[0]));
     let to = c.key(a[1])?;
     c.remove(&to);
-    for member in &members {
-        c.data.set(&to.with_member(member)?, Value::nothing())?;
+    c.reply.count(names.len());
+    for name in names {
+        c.data.set(&to.with_member(name)?, Value::nothing())?;
     }
-    c.reply.count(members.len());
     Ok(())
+}
+
+/// The number of members that are in all sets, at most `limit`.
+pub(crate) fn count_common(sets: &[Collection], limit: usize) -> usize {
+    let mut count = 0;
+    Combination::Intersection.visit(sets, |_| {
+        count += 1;
+        count < limit
+    });
+    count
 }
 
 /// Keys, and the arguments that follow.
@@ -224,7 +185,7 @@ pub(crate) fn count_limit(rest: &[&[u8]]) -> Result<usize, CommandError> {
 pub(crate) fn sintercard(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let (keys, rest) = counted_keys(a, 1)?;
     let limit = count_limit(rest)?;
-    let count = combined(c, Combination::Intersection, keys)?.len();
-    c.reply.count(count.min(limit));
+    let sets = sets(c, keys)?;
+    c.reply.count(count_common(&sets, limit));
     Ok(())
 }

@@ -1,42 +1,23 @@
 //! Commands that combine sorted sets, or take the first members out of one.
 
-use std::collections::BTreeMap;
-
 use crate::adapters::resp::protocol::numbers::parse_float;
-use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::{Found, Key, KeyType, MemberOrder, MemberSlice, Score, Value};
+use crate::adapters::resp::protocol::reply::{CommandError, Reply};
+use crate::domain::data::list::End;
+use crate::domain::data::set::Combination;
+use crate::domain::data::sorted_set::{self, Aggregate, SortedSet};
+use crate::domain::{Collection, KeyType};
 
 use super::context::{Context, Done, is, positive};
-use super::members::name;
-use super::sets::{CountedKeys, count_limit, counted_keys};
-use super::sorted_sets::{push_members, score_of};
+use super::sets::{CountedKeys, combination, count_common, count_limit, counted_keys};
+use super::sorted_sets::{push_members, store};
 
-/// The scores of the members of a sorted set. Those of a plain set are 1.
-fn scores(c: &mut Context<'_>, name_of_key: &[u8]) -> Result<BTreeMap<Vec<u8>, f64>, CommandError> {
-    let key = c.key(name_of_key)?;
-    let is_set = c.data.key_type(&key) == Some(KeyType::Set);
-    let members = c.members(&key, if is_set { KeyType::Set } else { KeyType::SortedSet })?;
-    let score = |found: &Found| if is_set { 1.0 } else { score_of(found).as_f64() };
-    Ok(members.iter().map(|(member, found)| (name(member), score(found))).collect())
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Aggregate {
-    Sum,
-    Min,
-    Max,
-}
-
-impl Aggregate {
-    fn of(self, a: f64, b: f64) -> f64 {
-        let result = match self {
-            Self::Sum => a + b,
-            Self::Min => a.min(b),
-            Self::Max => a.max(b),
-        };
-        // Infinity minus infinity.
-        if result.is_nan() { 0.0 } else { result }
-    }
+/// Sorted sets, or plain ones.
+fn sets(c: &mut Context<'_>, names: &[&[u8]]) -> Result<Vec<Collection>, CommandError> {
+    let set = |name: &&[u8]| {
+        let key = c.key(name)?;
+        c.collection(&key, KeyType::SortedSet).or_else(|_| c.collection(&key, KeyType::Set))
+    };
+    names.iter().map(set).collect()
 }
 
 /// `ZUNION`, `ZINTER`, `ZDIFF`, and those that store the result.
@@ -44,7 +25,8 @@ pub(crate) fn combine(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let command = a[0].to_ascii_lowercase();
     let stores = command.ends_with(b"store");
     let (keys, rest) = input_keys(a, if stores { 2 } else { 1 })?;
-    let is_difference = command.starts_with(b"zdiff");
+    let how = combination(a[0]);
+    let is_difference = how == Combination::Difference;
     let (mut weights, mut aggregate, mut with_scores) =
         (vec![1.0; keys.len()], Aggregate::Sum, false);
     let mut options = rest.iter();
@@ -68,52 +50,14 @@ pub(crate) fn combine(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             return Err(CommandError::SYNTAX);
         }
     }
-    let mut result: Option<BTreeMap<Vec<u8>, f64>> = None;
-    for (key, weight) in keys.iter().zip(weights) {
-        let mut members = scores(c, key)?;
-        for score in members.values_mut() {
-            let weighted = *score * weight;
-            *score = if weighted.is_nan() { 0.0 } else { weighted };
-        }
-        result = Some(match result {
-            None => members,
-            Some(mut all) if is_difference => {
-                all.retain(|member, _| !members.contains_key(member));
-                all
-            }
-            Some(mut all) if command.starts_with(b"zinter") => {
-                all.retain(|member, _| members.contains_key(member));
-                for (member, score) in &mut all {
-                    *score = aggregate.of(*score, members.get(member).copied().unwrap_or_default());
-                }
-                all
-            }
-            Some(mut all) => {
-                for (member, score) in members {
-                    let sum = all.get(&member).map_or(score, |old| aggregate.of(*old, score));
-                    all.insert(member, sum);
-                }
-                all
-            }
-        });
+    let sets = sets(c, keys)?;
+    let mut members = sorted_set::combine(&sets, &weights, how, aggregate);
+    if stores {
+        return store(c, a[1], members);
     }
-    let result = result.unwrap_or_default();
-    let to = if stores { c.key(a[1])? } else { c.key(keys[0])? };
-    let found = |(member, score): (Vec<u8>, f64)| {
-        let value = Value::score(Score::new(score).unwrap_or(Score::MIN));
-        Ok::<_, CommandError>((to.with_member(member)?, Found { value, timestamp: c.data.now() }))
-    };
-    let members = result.into_iter().map(found).collect::<Result<Vec<_>, _>>()?;
-    if !stores {
-        let members = MemberSlice::all(to, MemberOrder::Score).of(members);
-        push_members(&mut c.reply, &members, with_scores);
-        return Ok(());
-    }
-    c.remove(&to);
-    c.reply.count(members.len());
-    for (member, found) in members {
-        c.data.set(&member, found.value)?;
-    }
+    // Members with the same score stay in the order of their names.
+    members.sort_by_key(|(_, score)| *score);
+    push_members(&mut c.reply, members.len(), members.into_iter(), with_scores);
     Ok(())
 }
 
@@ -131,31 +75,41 @@ fn input_keys<'a, 'b>(a: &'a [&'b [u8]], at: usize) -> Result<CountedKeys<'a, 'b
 pub(crate) fn zintercard(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let (keys, rest) = input_keys(a, 1)?;
     let limit = count_limit(rest)?;
-    let mut all = scores(c, keys[0])?;
-    for key in &keys[1..] {
-        let members = scores(c, key)?;
-        all.retain(|member, _| members.contains_key(member));
-    }
-    c.reply.count(all.len().min(limit));
+    let sets = sets(c, keys)?;
+    c.reply.count(count_common(&sets, limit));
     Ok(())
 }
 
-/// Takes the members with the lowest or highest scores out.
+/// The end in the name of a command, such as `ZPOPMIN`.
+const fn end_of(command: &[u8]) -> End {
+    if matches!(command, [.., b'x' | b'X']) { End::Right } else { End::Left }
+}
+
+/// Takes members out of a sorted set, and replies with them and their scores, perhaps in pairs. `begin` writes what comes
+/// before them, and gets their number. Returns `false` and writes nothing if there is no such set.
 fn pop(
     c: &mut Context<'_>,
-    key: &Key,
-    is_max: bool,
-    limit: usize,
-) -> Result<Vec<(Key, Found)>, CommandError> {
-    if !c.can_take(key, KeyType::SortedSet)? {
-        return Ok(Vec::new());
+    name: &[u8],
+    (end, count): (End, usize),
+    in_pairs: bool,
+    begin: impl FnOnce(&mut Reply, usize),
+) -> Result<bool, CommandError> {
+    let key = c.key(name)?;
+    let set = SortedSet::new(c.source(&key, KeyType::SortedSet)?);
+    if set.is_empty() {
+        return Ok(false);
     }
-    let all = MemberSlice::all(key.clone(), MemberOrder::Score);
-    let members = c.data.members(&MemberSlice { is_reversed: is_max, limit, ..all });
-    for (member, _) in &members {
-        c.data.remove(member);
+    let ranks = end.take(count, set.len());
+    begin(&mut c.reply, ranks.len());
+    for (member, score) in end.first(set.range(ranks)) {
+        if in_pairs {
+            c.reply.array(2);
+        }
+        c.reply.bulk(member);
+        c.reply.score(score);
+        c.remove_members(&key, [member])?;
     }
-    Ok(members)
+    Ok(true)
 }
 
 /// `ZPOPMIN` and `ZPOPMAX`.
@@ -165,29 +119,22 @@ pub(crate) fn zpop(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         [count] => Some(positive(count)?),
         _ => return Err(CommandError::SYNTAX),
     };
-    let key = c.key(a[1])?;
-    let members = pop(c, &key, is(a[0], "zpopmax"), count.unwrap_or(1))?;
-    if count.is_none() && c.reply.is_resp3 {
-        c.reply.array(2 * members.len());
-        for (member, found) in &members {
-            c.reply.bulk(name(member));
-            c.reply.score(score_of(found));
-        }
-        return Ok(());
+    let in_pairs = count.is_some() && c.reply.is_resp3;
+    let begin = |reply: &mut Reply, len| reply.array(if in_pairs { len } else { 2 * len });
+    if !pop(c, a[1], (end_of(a[0]), count.unwrap_or(1)), in_pairs, begin)? {
+        c.reply.array(0);
     }
-    push_members(&mut c.reply, &members, true);
     Ok(())
 }
 
 /// `BZPOPMIN` and `BZPOPMAX`, if they do not have to wait.
 pub(crate) fn bzpop(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    for key_name in &a[1..a.len() - 1] {
-        let key = c.key(key_name)?;
-        if let Some((member, found)) = pop(c, &key, is(a[0], "bzpopmax"), 1)?.pop() {
-            c.reply.array(3);
-            c.reply.bulk(key_name);
-            c.reply.bulk(name(&member));
-            c.reply.score(score_of(&found));
+    for name in &a[1..a.len() - 1] {
+        let begin = |reply: &mut Reply, _| {
+            reply.array(3);
+            reply.bulk(name);
+        };
+        if pop(c, name, (end_of(a[0]), 1), false, begin)? {
             return Ok(());
         }
     }
@@ -199,24 +146,19 @@ pub(crate) fn bzpop(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 pub(crate) fn zmpop(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let (keys, rest) = counted_keys(a, if is(a[0], "bzmpop") { 2 } else { 1 })
         .map_err(|error| if error.0.contains("numkeys") { error } else { CommandError::SYNTAX })?;
-    let is_max = match rest.first() {
-        Some(word) if is(word, "MIN") => false,
-        Some(word) if is(word, "MAX") => true,
+    let end = match rest.first() {
+        Some(word) if is(word, "MIN") => End::Left,
+        Some(word) if is(word, "MAX") => End::Right,
         _ => return Err(CommandError::SYNTAX),
     };
     let count = pop_count(&rest[1..])?;
-    for key_name in keys {
-        let key = c.key(key_name)?;
-        let members = pop(c, &key, is_max, count)?;
-        if !members.is_empty() {
-            c.reply.array(2);
-            c.reply.bulk(key_name);
-            c.reply.array(members.len());
-            for (member, found) in &members {
-                c.reply.array(2);
-                c.reply.bulk(name(member));
-                c.reply.score(score_of(found));
-            }
+    for name in keys {
+        let begin = |reply: &mut Reply, len| {
+            reply.array(2);
+            reply.bulk(name);
+            reply.array(len);
+        };
+        if pop(c, name, (end, count), true, begin)? {
             return Ok(());
         }
     }

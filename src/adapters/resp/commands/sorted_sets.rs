@@ -1,29 +1,31 @@
 //! Commands for sorted sets: adding, removing, ranks and ranges.
 
+use std::cmp::Ordering;
+use std::ops::{Bound, Range};
+
 use crate::adapters::resp::protocol::numbers::parse_float;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::domain::{
-    Found, Key, KeyType, MemberOrder, MemberPlace, MemberSlice, OpKind, Score, Value,
-};
+use crate::domain::data::list::End;
+use crate::domain::data::sorted_set::{AddCondition, ScoreRange, Scored, SortedSet, limited};
+use crate::domain::data::{Element, IndexRange};
+use crate::domain::{Key, KeyType, OpKind, Score, Value};
 
-use super::context::{Context, Done, index_range, integer, is};
-use super::members::{self, name};
+use super::context::{Context, Done, integer, is};
+use super::members;
 
 pub(crate) const NOT_A_NUMBER: CommandError =
     CommandError::new("ERR resulting score is not a number (NaN)");
 
-pub(crate) fn score_of(found: &Found) -> Score {
-    found.value.as_score().unwrap_or(Score::MIN)
+fn sorted_set(c: &mut Context<'_>, key: &Key) -> Result<SortedSet, CommandError> {
+    c.collection(key, KeyType::SortedSet).map(SortedSet::new)
+}
+
+fn score_of(c: &mut Context<'_>, member: &Key) -> Option<Score> {
+    c.data.get(member).map(|found| found.value.as_score().unwrap_or(Score::MIN))
 }
 
 fn parse_score(text: &[u8]) -> Result<Score, CommandError> {
     parse_float(text).and_then(Score::new).ok_or(CommandError::NOT_A_FLOAT)
-}
-
-/// A member, if the key is a sorted set or does not exist.
-fn member(c: &mut Context<'_>, key: &Key, name: &[u8]) -> Result<Key, CommandError> {
-    c.has_type(key, KeyType::SortedSet)?;
-    Ok(key.with_member(name)?)
 }
 
 pub(crate) fn zadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -31,15 +33,18 @@ pub(crate) fn zadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         (false, false, false, false, false, false);
     let mut at = 2;
     while let Some(option) = a.get(at) {
-        match option.to_ascii_uppercase().as_slice() {
-            b"NX" => nx = true,
-            b"XX" => xx = true,
-            b"GT" => gt = true,
-            b"LT" => lt = true,
-            b"CH" => ch = true,
-            b"INCR" => incr = true,
-            _ => break,
-        }
+        let options = [
+            ("NX", &mut nx),
+            ("XX", &mut xx),
+            ("GT", &mut gt),
+            ("LT", &mut lt),
+            ("CH", &mut ch),
+            ("INCR", &mut incr),
+        ];
+        let Some((_, is_set)) = options.into_iter().find(|(name, _)| is(option, name)) else {
+            break;
+        };
+        *is_set = true;
         at += 1;
     }
     let pairs = &a[at..];
@@ -57,9 +62,13 @@ pub(crate) fn zadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     if incr && pairs.len() > 2 {
         return Err(CommandError::new("ERR INCR option supports a single increment-element pair"));
     }
-    // All of them are parsed before anything is written.
-    let parse = |pair: &[&[u8]]| Ok::<_, CommandError>((parse_score(pair[0])?, pair[1].to_vec()));
-    let pairs = pairs.chunks_exact(2).map(parse).collect::<Result<Vec<_>, _>>()?;
+    let condition = AddCondition {
+        exists: (nx || xx).then_some(xx),
+        change: (gt || lt).then_some(if gt { Ordering::Greater } else { Ordering::Less }),
+    };
+    // All of them are parsed before the type is checked.
+    let scores =
+        pairs.iter().step_by(2).map(|text| parse_score(text)).collect::<Result<Vec<_>, _>>()?;
     let key = c.key(a[1])?;
     if incr {
         c.data.declare(OpKind::Get, &key)?;
@@ -67,17 +76,13 @@ pub(crate) fn zadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     }
     c.has_type(&key, KeyType::SortedSet)?;
     let (mut added, mut changed, mut result) = (0, 0, None);
-    for (mut score, name) in pairs {
-        let member = key.with_member(&name)?;
-        let old = c.data.get(&member).map(|found| score_of(&found));
+    for (mut score, name) in scores.into_iter().zip(pairs[1..].iter().step_by(2)) {
+        let member = key.with_member(name)?;
+        let old = score_of(c, &member);
         if incr && let Some(old) = old {
             score = Score::new(old.as_f64() + score.as_f64()).ok_or(NOT_A_NUMBER)?;
         }
-        let is_allowed = match old {
-            None => !xx,
-            Some(old) => !(nx || gt && score <= old || lt && score >= old),
-        };
-        if is_allowed {
+        if condition.allows(old, score) {
             if old != Some(score) {
                 c.data.set(&member, Value::score(score))?;
             }
@@ -97,8 +102,9 @@ pub(crate) fn zadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 pub(crate) fn zincrby(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let by = parse_score(a[2])?;
     let key = c.key(a[1])?;
-    let member = member(c, &key, a[3])?;
-    let old = c.data.get(&member).map_or(0.0, |found| score_of(&found).as_f64());
+    c.has_type(&key, KeyType::SortedSet)?;
+    let member = key.with_member(a[3])?;
+    let old = score_of(c, &member).map_or(0.0, Score::as_f64);
     let score = Score::new(old + by.as_f64()).ok_or(NOT_A_NUMBER)?;
     c.data.set(&member, Value::score(score))?;
     c.reply.score(score);
@@ -106,38 +112,30 @@ pub(crate) fn zincrby(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 }
 
 pub(crate) fn zrem(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    c.has_type(&key, KeyType::SortedSet)?;
-    let mut count = 0;
-    for name in &a[2..] {
-        let member = key.with_member(name)?;
-        count += usize::from(c.remove_member(&member).is_some());
-    }
-    c.reply.count(count);
-    Ok(())
+    members::remove(c, a, KeyType::SortedSet)
 }
 
 /// `ZSCORE` and `ZMSCORE`.
 pub(crate) fn zscore(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    c.has_type(&key, KeyType::SortedSet)?;
+    let members = c.collection(&c.key(a[1])?, KeyType::SortedSet)?;
     if is(a[0], "zmscore") {
         c.reply.array(a.len() - 2);
     }
     for name in &a[2..] {
-        match c.data.get(&key.with_member(name)?) {
-            Some(found) => c.reply.score(score_of(&found)),
+        match members.get(name) {
+            Some(member) => push_score(&mut c.reply, &member),
             None => c.reply.null(),
         }
     }
     Ok(())
 }
 
+fn push_score(reply: &mut Reply, member: &Element<'_>) {
+    reply.score(member.score().unwrap_or(Score::MIN));
+}
+
 pub(crate) fn zcard(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    let len = c.len(&key, KeyType::SortedSet)?;
-    c.reply.count(len);
-    Ok(())
+    members::len(c, a, KeyType::SortedSet)
 }
 
 /// `ZRANK` and `ZREVRANK`.
@@ -148,9 +146,8 @@ pub(crate) fn zrank(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         [word] if is(word, "WITHSCORE") => true,
         _ => return Err(CommandError::SYNTAX),
     };
-    let key = c.key(a[1])?;
-    let member = member(c, &key, a[2])?;
-    let Some(found) = c.data.get(&member) else {
+    let set = sorted_set(c, &c.key(a[1])?)?;
+    let Some((rank, score)) = set.rank(a[2]) else {
         if with_score {
             c.reply.null_array();
         } else {
@@ -158,80 +155,37 @@ pub(crate) fn zrank(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         }
         return Ok(());
     };
-    let score = score_of(&found);
-    let before = MemberSlice {
-        to: Some(MemberPlace { score, member: Some(member) }),
-        ..MemberSlice::all(key.clone(), MemberOrder::Score)
-    };
-    let mut rank = c.data.count(&before);
-    if is_reversed {
-        rank = c.len(&key, KeyType::SortedSet)?.saturating_sub(rank + 1);
-    }
     if with_score {
         c.reply.array(2);
     }
-    c.reply.count(rank);
+    c.reply.count(if is_reversed { set.len() - 1 - rank } else { rank });
     if with_score {
         c.reply.score(score);
     }
     Ok(())
 }
 
-/// The members that a range selects.
-pub(crate) fn score_range(
-    key: Key,
-    min: &[u8],
-    max: &[u8],
-) -> Result<Option<MemberSlice>, CommandError> {
+fn score_range(min: &[u8], max: &[u8]) -> Result<ScoreRange<'static>, CommandError> {
     let parse = |text: &[u8]| {
-        let (is_exclusive, text) = match text {
-            [b'(', rest @ ..] => (true, rest),
-            _ => (false, text),
+        let score = |text| parse_float(text).and_then(Score::new);
+        let bound = match text {
+            [b'(', rest @ ..] => score(rest).map(Bound::Excluded),
+            _ => score(text).map(Bound::Included),
         };
-        let score = parse_float(text).and_then(Score::new);
-        let wrong = CommandError::new("ERR min or max is not a float");
-        Ok::<_, CommandError>((score.ok_or(wrong)?, is_exclusive))
+        bound.ok_or(CommandError::new("ERR min or max is not a float"))
     };
-    let ((min, min_is_out), (max, max_is_out)) = (parse(min)?, parse(max)?);
-    let from = if min_is_out { min.next() } else { Some(min) };
-    let to = if max_is_out { Some(max) } else { max.next() };
-    let all = MemberSlice::all(key, MemberOrder::Score);
-    Ok(from.map(|from| MemberSlice {
-        from: Some(MemberPlace::before(from)),
-        to: to.map(MemberPlace::before),
-        ..all
-    }))
+    Ok(ScoreRange::Scores(parse(min)?, parse(max)?))
 }
 
-/// The same for a range of names.
-fn name_range(key: Key, min: &[u8], max: &[u8]) -> Result<Option<MemberSlice>, CommandError> {
-    let wrong = CommandError::new("ERR min or max not valid string range item");
-    // The first name that is larger than this one has a zero byte more.
-    let place = |name: &[u8], is_behind: bool| {
-        let name = if is_behind { [name, &[0]].concat() } else { name.to_vec() };
-        Ok::<_, CommandError>(Some(MemberPlace::of_name(key.with_member(name)?)))
+fn name_range<'a>(min: &'a [u8], max: &'a [u8]) -> Result<ScoreRange<'a>, CommandError> {
+    let parse = |text: &'a [u8]| match text {
+        b"-" | b"+" => Ok(Bound::Unbounded),
+        [b'[', name @ ..] => Ok(Bound::Included(name)),
+        [b'(', name @ ..] => Ok(Bound::Excluded(name)),
+        _ => Err(CommandError::new("ERR min or max not valid string range item")),
     };
-    let from = match min {
-        b"-" => None,
-        b"+" => {
-            return if matches!(max, b"-" | b"+" | [b'(' | b'[', ..]) {
-                Ok(None)
-            } else {
-                Err(wrong)
-            };
-        }
-        [b'[', name @ ..] => place(name, false)?,
-        [b'(', name @ ..] => place(name, true)?,
-        _ => return Err(wrong),
-    };
-    let to = match max {
-        b"+" => None,
-        b"-" => return Ok(None),
-        [b'[', name @ ..] => place(name, true)?,
-        [b'(', name @ ..] => place(name, false)?,
-        _ => return Err(wrong),
-    };
-    Ok(Some(MemberSlice { from, to, ..MemberSlice::all(key, MemberOrder::Name) }))
+    let range = ScoreRange::Names(parse(min)?, parse(max)?);
+    Ok(if min == b"+" || max == b"-" { ScoreRange::Empty } else { range })
 }
 
 /// How a range is given.
@@ -253,31 +207,33 @@ pub(crate) struct RangeRequest<'a> {
 }
 
 impl RangeRequest<'_> {
-    pub(crate) fn find(self, c: &mut Context<'_>) -> Result<Vec<(Key, Found)>, CommandError> {
-        let Self { key, by, ends: (start, stop), is_reversed, limit } = self;
-        let (min, max) = if is_reversed { (stop, start) } else { (start, stop) };
-        let slice = match by {
+    /// The end at which the reply begins.
+    const fn first(&self) -> End {
+        if self.is_reversed { End::Right } else { End::Left }
+    }
+
+    /// The sorted set, and the ranks in it.
+    fn find(&self, c: &mut Context<'_>) -> Result<(SortedSet, Range<usize>), CommandError> {
+        let (start, stop) = self.ends;
+        let (min, max) = if self.is_reversed { (stop, start) } else { (start, stop) };
+        let range = match self.by {
             RangeBy::Rank => {
-                let (start, stop) = (integer(start)?, integer(stop)?);
-                let len = c.len(&key, KeyType::SortedSet)?;
-                let (skip, limit) = index_range(start, stop, len);
-                let all = MemberSlice::all(key.clone(), MemberOrder::Score);
-                (limit > 0).then_some(MemberSlice { skip, limit, ..all })
+                let range = IndexRange(integer(start)?, integer(stop)?);
+                let set = sorted_set(c, &self.key)?;
+                let ranks = range.within(set.len());
+                let ranks = limited(0..set.len(), self.first(), ranks.start, ranks.len());
+                return Ok((set, ranks));
             }
-            RangeBy::Score => score_range(key.clone(), min, max)?,
-            RangeBy::Name => name_range(key.clone(), min, max)?,
+            RangeBy::Score => score_range(min, max)?,
+            RangeBy::Name => name_range(min, max)?,
         };
-        if !c.has_type(&key, KeyType::SortedSet)? {
-            return Ok(Vec::new());
-        }
-        let Some(mut slice) = slice else { return Ok(Vec::new()) };
-        if let Some((offset, count)) = limit {
-            let Ok(skip) = usize::try_from(offset) else { return Ok(Vec::new()) };
-            // A negative count means all.
-            (slice.skip, slice.limit) = (skip, usize::try_from(count).unwrap_or(usize::MAX));
-        }
-        slice.is_reversed = is_reversed;
-        Ok(c.data.members(&slice))
+        let set = sorted_set(c, &self.key)?;
+        // A negative offset selects nothing, and a negative count everything.
+        let (skip, limit) = self.limit.unwrap_or((0, -1));
+        let [skip, limit] =
+            [skip, limit].map(|number| usize::try_from(number).unwrap_or(usize::MAX));
+        let ranks = limited(set.ranks(range), self.first(), skip, limit);
+        Ok((set, ranks))
     }
 }
 
@@ -335,47 +291,56 @@ pub(crate) fn parse_range<'a>(
 }
 
 /// Writes members, and their scores if they are wanted.
-pub(crate) fn push_members(reply: &mut Reply, members: &[(Key, Found)], with_scores: bool) {
+pub(crate) fn push_members<'a>(
+    reply: &mut Reply,
+    len: usize,
+    members: impl Iterator<Item = Scored<'a>>,
+    with_scores: bool,
+) {
     let in_pairs = with_scores && reply.is_resp3;
-    reply.array(members.len() * if with_scores && !in_pairs { 2 } else { 1 });
-    for (member, found) in members {
+    reply.array(len * if with_scores && !in_pairs { 2 } else { 1 });
+    for (member, score) in members {
         if in_pairs {
             reply.array(2);
         }
-        reply.bulk(name(member));
+        reply.bulk(member);
         if with_scores {
-            reply.score(score_of(found));
+            reply.score(score);
         }
     }
+}
+
+/// Replaces a key by a sorted set with these members, and replies with their number.
+pub(crate) fn store(c: &mut Context<'_>, name: &[u8], mut members: Vec<Scored<'_>>) -> Done {
+    let key = c.key(name)?;
+    c.remove(&key);
+    c.reply.count(members.len());
+    // In this order, they fill the blocks in which they are kept.
+    members.sort_unstable();
+    for (member, score) in members {
+        c.data.set(&key.with_member(member)?, Value::score(score))?;
+    }
+    Ok(())
 }
 
 /// `ZRANGE`, `ZREVRANGE`, and those by score or name.
 pub(crate) fn zrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let (request, with_scores) = parse_range(c, a[0], &a[1..])?;
-    let members = request.find(c)?;
-    push_members(&mut c.reply, &members, with_scores);
+    let (set, ranks) = request.find(c)?;
+    push_members(&mut c.reply, ranks.len(), request.first().first(set.range(ranks)), with_scores);
     Ok(())
 }
 
 pub(crate) fn zrangestore(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let (request, _) = parse_range(c, a[0], &a[2..])?;
-    let members = request.find(c)?;
-    let to = c.key(a[1])?;
-    c.remove(&to);
-    for (member, found) in &members {
-        c.data.set(&to.with_member(name(member))?, found.value.clone())?;
-    }
-    c.reply.count(members.len());
-    Ok(())
+    let (set, ranks) = parse_range(c, a[0], &a[2..])?.0.find(c)?;
+    store(c, a[1], set.range(ranks).collect())
 }
 
 /// `ZCOUNT` and `ZLEXCOUNT`.
 pub(crate) fn zcount(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
-    let range = if is(a[0], "zcount") { score_range } else { name_range };
-    let slice = range(key.clone(), a[2], a[3])?;
-    let exists = c.has_type(&key, KeyType::SortedSet)?;
-    let count = slice.filter(|_| exists).map_or(0, |slice| c.data.count(&slice));
+    let range = if is(a[0], "zcount") { score_range(a[2], a[3])? } else { name_range(a[2], a[3])? };
+    let count = sorted_set(c, &key)?.ranks(range).len();
     c.reply.count(count);
     Ok(())
 }
@@ -383,22 +348,18 @@ pub(crate) fn zcount(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 /// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`.
 pub(crate) fn zremrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let (request, _) = parse_range(c, a[0], &a[1..])?;
-    let members = request.find(c)?;
-    for (member, _) in &members {
-        c.data.remove(member);
-    }
-    c.reply.count(members.len());
-    Ok(())
+    let (set, ranks) = request.find(c)?;
+    c.reply.count(ranks.len());
+    c.remove_members(&request.key, set.range(ranks).map(|(member, _)| member))
 }
 
 pub(crate) fn zscan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let push = |reply: &mut Reply, found: &Found| {
-        reply.bulk(crate::adapters::resp::protocol::numbers::float_text(score_of(found).as_f64()));
+    let push = |reply: &mut Reply, member: &Element<'_>| {
+        reply.float_bulk(member.score().unwrap_or(Score::MIN).as_f64());
     };
     members::scan(c, a, KeyType::SortedSet, Some(push))
 }
 
 pub(crate) fn zrandmember(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let push = |reply: &mut Reply, found: &Found| reply.score(score_of(found));
-    members::random_reply(c, a, KeyType::SortedSet, "WITHSCORES", push)
+    members::random_reply(c, a, KeyType::SortedSet, "WITHSCORES", push_score)
 }

@@ -2,15 +2,13 @@
 
 use crate::adapters::resp::protocol::numbers::parse_float;
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::{Found, Key, KeyType, MAX_VALUE_BYTES, OpKind, Timestamp};
+use crate::domain::data::{IndexRange, string};
+use crate::domain::{Key, KeyType, OpKind, Timestamp};
 
-use super::context::{Context, Done, float, from_ms, index_range, integer, is, string_value};
+use super::context::{Context, Done, float, from_ms, integer, is};
 
 pub(crate) fn get(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    let found = c.string(&key)?;
-    c.reply.optional(found.as_ref().map(|found| found.value.as_bytes()));
-    Ok(())
+    c.reply_string(&c.key(a[1])?).map(drop)
 }
 
 /// When a command says that something expires.
@@ -31,12 +29,11 @@ impl NewExpiry {
         number: Option<&&[u8]>,
         command: &str,
     ) -> Result<Option<Self>, CommandError> {
-        let (unit, is_absolute) = match word.to_ascii_uppercase().as_slice() {
-            b"EX" => (1_000, false),
-            b"PX" => (1, false),
-            b"EXAT" => (1_000, true),
-            b"PXAT" => (1, true),
-            _ => return Ok(None),
+        let options =
+            [("EX", 1_000, false), ("PX", 1, false), ("EXAT", 1_000, true), ("PXAT", 1, true)];
+        let Some((_, unit, is_absolute)) = options.into_iter().find(|(name, ..)| is(word, name))
+        else {
+            return Ok(None);
         };
         let number = integer(number.ok_or(CommandError::SYNTAX)?)?;
         let base = if is_absolute { 0 } else { c.now_ms() };
@@ -87,12 +84,14 @@ pub(crate) fn set(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
     if returns_old {
         c.data.declare(OpKind::Get, &key)?;
+        c.reply_string(&key)?;
     }
-    let old = if returns_old { c.string(&key)? } else { None };
     if if_absent || if_present {
         let exists = c.data.key_type(&key).is_some();
         if exists == if_absent {
-            reply_old(c, returns_old, old.as_ref(), false);
+            if !returns_old {
+                c.reply.null();
+            }
             return Ok(());
         }
     }
@@ -101,17 +100,11 @@ pub(crate) fn set(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         NewExpiry::At(until) => Some(until),
         NewExpiry::None | NewExpiry::Never => None,
     };
-    c.data.set(&key, string_value(a[2], until))?;
-    reply_old(c, returns_old, old.as_ref(), true);
-    Ok(())
-}
-
-fn reply_old(c: &mut Context<'_>, returns_old: bool, old: Option<&Found>, is_set: bool) {
-    match (returns_old, is_set) {
-        (true, _) => c.reply.optional(old.map(|old| old.value.as_bytes())),
-        (false, true) => c.reply.ok(),
-        (false, false) => c.reply.null(),
+    c.data.set(&key, string::value(a[2], until))?;
+    if !returns_old {
+        c.reply.ok();
     }
+    Ok(())
 }
 
 pub(crate) fn setex(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -120,7 +113,7 @@ pub(crate) fn setex(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let expiry = NewExpiry::parse(c, unit, a.get(2), name)?;
     let until = if let Some(NewExpiry::At(until)) = expiry { Some(until) } else { None };
     let key = c.key(a[1])?;
-    c.data.set(&key, string_value(a[3], until))?;
+    c.data.set(&key, string::value(a[3], until))?;
     c.reply.ok();
     Ok(())
 }
@@ -129,7 +122,7 @@ pub(crate) fn setnx(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
     let is_free = c.data.key_type(&key).is_none();
     if is_free {
-        c.data.set(&key, string_value(a[2], None))?;
+        c.data.set(&key, string::value(a[2], None))?;
     }
     c.reply.boolean(is_free);
     Ok(())
@@ -137,19 +130,15 @@ pub(crate) fn setnx(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 
 pub(crate) fn getset(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
-    let old = c.string(&key)?;
-    c.data.set(&key, string_value(a[2], None))?;
-    reply_old(c, true, old.as_ref(), true);
-    Ok(())
+    c.reply_string(&key)?;
+    Ok(c.data.set(&key, string::value(a[2], None))?)
 }
 
 pub(crate) fn getdel(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
-    let old = c.string(&key)?;
-    if old.is_some() {
+    if c.reply_string(&key)? {
         c.data.remove(&key);
     }
-    reply_old(c, true, old.as_ref(), true);
     Ok(())
 }
 
@@ -163,8 +152,7 @@ pub(crate) fn getex(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         _ => return Err(CommandError::SYNTAX),
     };
     let key = c.key(a[1])?;
-    let found = c.string(&key)?;
-    if found.is_some() {
+    if c.reply_string(&key)? {
         match expiry {
             NewExpiry::At(until) if until <= c.data.now() => c.data.remove(&key),
             NewExpiry::At(until) => c.data.expire(&key, Some(until)),
@@ -172,7 +160,6 @@ pub(crate) fn getex(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             _ => {}
         }
     }
-    reply_old(c, true, found.as_ref(), true);
     Ok(())
 }
 
@@ -180,9 +167,9 @@ pub(crate) fn mget(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     c.reply.array(a.len() - 1);
     for name in &a[1..] {
         // Other types count as missing.
-        let key = c.key(name)?;
-        let found = c.data.get(&key);
-        c.reply.optional(found.as_ref().map(|found| found.value.as_bytes()));
+        if c.reply_string(&c.key(name)?).is_err() {
+            c.reply.null();
+        }
     }
     Ok(())
 }
@@ -194,7 +181,7 @@ pub(crate) fn mset(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     }
     let mut pairs = Vec::with_capacity(a.len() / 2);
     for pair in a[1..].chunks_exact(2) {
-        pairs.push((c.key(pair[0])?, string_value(pair[1], None)));
+        pairs.push((c.key(pair[0])?, string::value(pair[1], None)));
     }
     if if_absent && pairs.iter().any(|(key, _)| c.data.key_type(key).is_some()) {
         c.reply.integer(0);
@@ -212,24 +199,20 @@ pub(crate) fn mset(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 }
 
 pub(crate) fn strlen(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    let found = c.string(&key)?;
-    c.reply.count(found.map_or(0, |found| found.value.as_bytes().len()));
-    Ok(())
+    c.read_string(&c.key(a[1])?, |reply, value| reply.count(value.map_or(0, <[u8]>::len)))
 }
 
 /// Writes other bytes, and keeps the expiry.
 fn rewrite(c: &mut Context<'_>, key: &Key, bytes: &[u8]) -> Done {
     let until = c.data.expires(key);
-    Ok(c.data.set(key, string_value(bytes, until))?)
+    Ok(c.data.set(key, string::value(bytes, until))?)
 }
 
 pub(crate) fn append(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
-    let found = c.string(&key)?;
-    let old = found.as_ref().map_or(&[][..], |found| found.value.as_bytes());
-    let bytes = [old, a[2]].concat();
-    if found.is_none() || !a[2].is_empty() {
+    let (exists, bytes) =
+        c.read_string(&key, |_, old| (old.is_some(), [old.unwrap_or_default(), a[2]].concat()))?;
+    if !exists || !a[2].is_empty() {
         rewrite(c, &key, &bytes)?;
     }
     c.reply.count(bytes.len());
@@ -237,16 +220,10 @@ pub(crate) fn append(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 }
 
 pub(crate) fn getrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let (start, stop) = (integer(a[2])?, integer(a[3])?);
-    let key = c.key(a[1])?;
-    let found = c.string(&key)?;
-    let bytes = found.as_ref().map_or(&[][..], |found| found.value.as_bytes());
-    // Unlike in a list, an end before the first byte means the first byte.
-    let first = -i64::try_from(bytes.len()).unwrap_or(i64::MAX);
-    let stop = if start < 0 && stop < start { stop } else { stop.max(first) };
-    let (from, count) = index_range(start, stop, bytes.len());
-    c.reply.bulk(bytes.get(from..from + count).unwrap_or_default());
-    Ok(())
+    let range = IndexRange(integer(a[2])?, integer(a[3])?);
+    c.read_string(&c.key(a[1])?, |reply, value| {
+        reply.bulk(string::range(value.unwrap_or_default(), range));
+    })
 }
 
 pub(crate) fn setrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -254,23 +231,17 @@ pub(crate) fn setrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let offset =
         usize::try_from(offset).map_err(|_| CommandError::new("ERR offset is out of range"))?;
     let key = c.key(a[1])?;
-    let found = c.string(&key)?;
-    let old = found.as_ref().map_or(&[][..], |found| found.value.as_bytes());
     if a[3].is_empty() {
-        c.reply.count(old.len());
-        return Ok(());
+        return strlen(c, a);
     }
-    let end = offset.saturating_add(a[3].len());
-    if end > MAX_VALUE_BYTES {
+    c.has_type(&key, KeyType::Value)?;
+    if offset.saturating_add(a[3].len()) > c.data.longest_value() {
         return Err(CommandError::new(
             "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
         ));
     }
-    let mut bytes = old.to_vec();
-    bytes.resize(bytes.len().max(end), 0);
-    if let Some(place) = bytes.get_mut(offset..end) {
-        place.copy_from_slice(a[3]);
-    }
+    let bytes =
+        c.read_string(&key, |_, old| string::overwritten(old.unwrap_or_default(), offset, a[3]))?;
     rewrite(c, &key, &bytes)?;
     c.reply.count(bytes.len());
     Ok(())
@@ -288,7 +259,7 @@ pub(crate) fn incr(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         by
     };
     let key = c.key(a[1])?;
-    c.string(&key)?;
+    c.has_type(&key, KeyType::Value)?;
     let number = c.data.increment(&key, by)?;
     c.reply.integer(number);
     Ok(())
@@ -297,8 +268,8 @@ pub(crate) fn incr(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 pub(crate) fn incrbyfloat(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let by = float(a[2])?;
     let key = c.key(a[1])?;
-    let found = c.string(&key)?;
-    let text = add_float_text(found.as_ref(), by, CommandError::NOT_A_FLOAT)?;
+    let text =
+        c.read_string(&key, |_, old| add_float_text(old, by, CommandError::NOT_A_FLOAT))??;
     rewrite(c, &key, text.as_bytes())?;
     c.reply.bulk(text);
     Ok(())
@@ -306,21 +277,12 @@ pub(crate) fn incrbyfloat(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 
 /// The sum of a number in text and another one, as text.
 pub(crate) fn add_float_text(
-    found: Option<&Found>,
+    old: Option<&[u8]>,
     by: f64,
     not_a_number: CommandError,
 ) -> Result<String, CommandError> {
-    let old = found.map_or(Some(0.0), |found| parse_float(found.value.as_bytes()));
-    let sum = old.ok_or(not_a_number)? + by;
-    if !sum.is_finite() {
-        return Err(CommandError::new("ERR increment would produce NaN or Infinity"));
-    }
-    // Without an exponent, and without the error of the last digits.
-    let text = format!("{sum:.17}");
-    let shortest = sum.to_string();
-    let text = if shortest.len() < text.len() { &shortest } else { text.trim_end_matches('0') };
-    let text = text.trim_end_matches('.');
-    Ok(if text == "-0" { "0" } else { text }.to_owned())
+    let sum = string::float_sum(old.map_or(Some(0.0), parse_float).ok_or(not_a_number)?, by);
+    sum.ok_or(CommandError::new("ERR increment would produce NaN or Infinity"))
 }
 
 /// What `TYPE` replies.

@@ -16,6 +16,7 @@ const N: u32 = Flags::NO_SCRIPT;
 const P: u32 = Flags::PUBSUB;
 /// Waits for others. Within a script it does not.
 const B: u32 = Flags::BLOCKS;
+const MANY: u32 = Flags::POPS_MANY;
 const ALL: u32 = Flags::ALL_KEYS;
 /// Allowed without a token.
 const FREE: u32 = Flags::NO_AUTH;
@@ -190,7 +191,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Whether several things are members"),
     command("set", "scard", 2, R, Keys::ONE, Run::Data(sets::scard),
         "The number of members"),
-    command("set", "spop", -2, W | R1, Keys::ONE, Run::Data(sets::spop),
+    command("set", "spop", -2, W | MANY | R1, Keys::ONE, Run::Data(sets::spop),
         "Removes and returns random members"),
     command("set", "srandmember", -2, R, Keys::ONE, Run::Data(sets::srandmember),
         "Random members"),
@@ -256,17 +257,17 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Some members and scores, page by page"),
     command("sorted-set", "zrandmember", -2, R, Keys::ONE, Run::Data(sorted_sets::zrandmember),
         "Random members"),
-    command("sorted-set", "zpopmin", -2, W | R1, Keys::ONE, Run::Data(sorted_set_algebra::zpop),
+    command("sorted-set", "zpopmin", -2, W | MANY | R1, Keys::ONE, Run::Data(sorted_set_algebra::zpop),
         "Removes and returns the members with the lowest scores"),
-    command("sorted-set", "zpopmax", -2, W | R1, Keys::ONE, Run::Data(sorted_set_algebra::zpop),
+    command("sorted-set", "zpopmax", -2, W | MANY | R1, Keys::ONE, Run::Data(sorted_set_algebra::zpop),
         "Removes and returns the members with the highest scores"),
     command("sorted-set", "bzpopmin", -3, W | B | RW, Keys::range(1, -2, 1), Run::Data(sorted_set_algebra::bzpop),
         "Waits for a member, and removes the one with the lowest score"),
     command("sorted-set", "bzpopmax", -3, W | B | RW, Keys::range(1, -2, 1), Run::Data(sorted_set_algebra::bzpop),
         "Waits for a member, and removes the one with the highest score"),
-    command("sorted-set", "zmpop", -4, W | RW, Keys::counted(1), Run::Data(sorted_set_algebra::zmpop),
+    command("sorted-set", "zmpop", -4, W | MANY | RW, Keys::counted(1), Run::Data(sorted_set_algebra::zmpop),
         "Removes members of the first set that has any"),
-    command("sorted-set", "bzmpop", -5, W | B | RW, Keys::counted(2), Run::Data(sorted_set_algebra::zmpop),
+    command("sorted-set", "bzmpop", -5, W | MANY | B | RW, Keys::counted(2), Run::Data(sorted_set_algebra::zmpop),
         "Waits for members, and removes them"),
     command("sorted-set", "zunion", -3, R, Keys::counted(1), Run::Data(sorted_set_algebra::combine),
         "The members that are in any set"),
@@ -290,9 +291,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Adds elements at the left end if the list exists"),
     command("list", "rpushx", -3, G, Keys::ONE, Run::Data(lists::push),
         "Adds elements at the right end if the list exists"),
-    command("list", "lpop", -2, W | R1, Keys::ONE, Run::Data(lists::pop),
+    command("list", "lpop", -2, W | MANY | R1, Keys::ONE, Run::Data(lists::pop),
         "Removes and returns elements at the left end"),
-    command("list", "rpop", -2, W | R1, Keys::ONE, Run::Data(lists::pop),
+    command("list", "rpop", -2, W | MANY | R1, Keys::ONE, Run::Data(lists::pop),
         "Removes and returns elements at the right end"),
     command("list", "llen", 2, R, Keys::ONE, Run::Data(lists::llen),
         "The number of elements"),
@@ -314,7 +315,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Moves an element to another list"),
     command("list", "rpoplpush", 3, G | R1, Keys::range(1, 2, 1), Run::Data(lists::lmove),
         "Moves the last element to the beginning of another list"),
-    command("list", "lmpop", -4, W | RW, Keys::counted(1), Run::Data(lists::lmpop),
+    command("list", "lmpop", -4, W | MANY | RW, Keys::counted(1), Run::Data(lists::lmpop),
         "Removes elements of the first list that has any"),
     command("list", "blpop", -3, W | B | RW, Keys::range(1, -2, 1), Run::Data(lists::bpop),
         "Waits for an element, and removes it from the left end"),
@@ -324,7 +325,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Waits for an element, and moves it to another list"),
     command("list", "brpoplpush", 4, G | B | R1, Keys::range(1, 2, 1), Run::Data(lists::lmove),
         "Waits for an element, and moves it to the beginning of another list"),
-    command("list", "blmpop", -5, W | B | RW, Keys::counted(2), Run::Data(lists::lmpop),
+    command("list", "blmpop", -5, W | MANY | B | RW, Keys::counted(2), Run::Data(lists::lmpop),
         "Waits for elements, and removes them"),
     command("transactions", "multi", 1, N, Keys::NONE, Run::Session(Call::Multi),
         "Begins a transaction"),

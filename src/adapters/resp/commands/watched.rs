@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::domain::{Found, Key, MemberOrder, MemberSlice, Timestamp};
+use crate::domain::{Key, Timestamp};
 use crate::ports::Transaction;
 
 /// The keys that must not have changed since the client has read them.
@@ -17,27 +16,29 @@ pub(crate) type WatchedKeys = BTreeMap<Key, Watched>;
 /// What a key was when a client began to watch it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Watched {
-    /// The newest timestamp in the key, also of removals.
+    /// No change of the key that the node knew of has a later timestamp.
     pub(super) newest: Timestamp,
-    /// The sum of the hashes of its value and members that live, each with its timestamp.
+    /// See [`Record::checksum`](crate::domain::Record::checksum).
     pub(super) checksum: u64,
 }
 
 impl Watched {
     /// What the key is now.
     pub(crate) fn of(data: &mut dyn Transaction, key: &Key) -> Self {
-        let members = data.members(&MemberSlice::all(key.clone(), MemberOrder::Name));
-        let live = members.into_iter().map(|(_, found)| found).chain(data.get(key));
-        // The timestamp of a counter is only that of its newest share.
-        let hash =
-            |found: Found| xxh3_64_with_seed(found.value.as_bytes(), found.timestamp.as_nanos());
-        let checksum = live.map(hash).fold(0, u64::wrapping_add);
-        Self { newest: data.changed(key), checksum }
+        let held = Self::held(data, key);
+        // Another node may still know of older removals.
+        Self { newest: held.newest.max(data.horizon()), ..held }
+    }
+
+    fn held(data: &mut dyn Transaction, key: &Key) -> Self {
+        let held = data.record(key).map(|record| (record.newest(), record.checksum(data.now())));
+        let (newest, checksum) = held.unwrap_or_default();
+        Self { newest, checksum }
     }
 
     /// Whether the key has changed since. A tombstone that was dropped is no change.
     pub(crate) fn has_changed(self, data: &mut dyn Transaction, key: &Key) -> bool {
-        let now = Self::of(data, key);
+        let now = Self::held(data, key);
         now.newest > self.newest || now.checksum != self.checksum
     }
 

@@ -1,15 +1,6 @@
 //! Numbers in text, as clients of Redis write and expect them.
 
-/// A whole number in its shortest form: no plus sign, no zeros before it, no spaces.
-pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let is_shortest = match digits {
-        [b'0'] => text.len() == 1,
-        [b'1'..=b'9', ..] => true,
-        _ => false,
-    };
-    std::str::from_utf8(text).ok().filter(|_| is_shortest)?.parse().ok()
-}
+pub(crate) use crate::domain::parse_number as parse_integer;
 
 /// A number with or without a decimal point, or `inf`.
 pub(crate) fn parse_float(text: &[u8]) -> Option<f64> {
@@ -17,18 +8,34 @@ pub(crate) fn parse_float(text: &[u8]) -> Option<f64> {
     text.parse().ok().filter(|number: &f64| !number.is_nan())
 }
 
+/// The number, if it is written as a whole one.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_precision_loss,
+    clippy::float_cmp,
+    reason = "the result is checked"
+)]
+pub(crate) fn as_whole(number: f64) -> Option<i64> {
+    Some(number as i64).filter(|whole| *whole as f64 == number && number.abs() < 4e18)
+}
+
 /// The text of a score.
 ///
 /// Whole numbers have no exponent. Other numbers have the shortest form that gives the same number again, with an exponent if
 /// that saves much. This is what the `fpconv` library of Redis does.
 pub(crate) fn float_text(number: f64) -> String {
-    const WHOLE: f64 = 4e18;
     if number.is_infinite() {
         return if number > 0.0 { "inf" } else { "-inf" }.into();
     }
-    if number.fract() == 0.0 && number.abs() < WHOLE {
-        #[expect(clippy::cast_possible_truncation, reason = "it is whole and not too large")]
-        return (number as i64).to_string();
+    if let Some(whole) = as_whole(number) {
+        return whole.to_string();
+    }
+    let text = number.to_string();
+    // Most scores are such numbers, and have no exponent.
+    if (1e-3..1e4).contains(&number.abs())
+        || text.split_once('.').is_some_and(|(_, fraction)| fraction.len() < 7)
+    {
+        return text;
     }
     // As digits and an exponent: 1.5e-7.
     let scientific = format!("{number:e}");
@@ -38,7 +45,7 @@ pub(crate) fn float_text(number: f64) -> String {
         i32::try_from(mantissa.bytes().filter(u8::is_ascii_digit).count()).unwrap_or(i32::MAX);
     let last = exponent - digits + 1;
     if (last >= 0 && exponent < digits + 7) || (last < 0 && (last > -7 || exponent.abs() < 4)) {
-        return number.to_string();
+        return text;
     }
     let sign = if exponent < 0 { '-' } else { '+' };
     format!("{mantissa}e{sign}{}", exponent.abs())

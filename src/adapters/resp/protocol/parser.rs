@@ -140,7 +140,7 @@ impl Parser {
                 if len > limits.argument_bytes {
                     let max = limits.argument_bytes;
                     limits.check_known("bulk length")?;
-                    self.refuse(format!("ERR an argument has {len} bytes, more than the {max} allowed (max_body_bytes); to store longer values, raise max_value_bytes").into());
+                    self.refuse(format!("ERR an argument has {len} bytes, more than the {max} allowed; split the value over several keys").into());
                 }
                 len + 2
             };

@@ -10,7 +10,7 @@ use crate::domain::{InvalidKey, Score};
 use crate::ports::{ClientError, Refusal};
 
 use super::glob::InvalidGlob;
-use super::numbers::float_text;
+use super::numbers::{as_whole, float_text};
 
 /// Why a command was refused, as the client sees it: a code in capitals, and a sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,9 +76,7 @@ impl From<Refusal> for CommandError {
             Refusal::WrongType => Self::WRONG_TYPE,
             Refusal::NotANumber => Self::NOT_AN_INTEGER,
             Refusal::OutOfRange => Self::new("ERR increment or decrement would overflow"),
-            Refusal::ConditionFailed | Refusal::TooManyMembers | Refusal::TooLong => {
-                format!("ERR {refusal}").into()
-            }
+            Refusal::ConditionFailed | Refusal::TooLong => format!("ERR {refusal}").into(),
         }
     }
 }
@@ -91,7 +89,7 @@ impl From<ClientError> for CommandError {
                 Self::new("OOM command not allowed when used memory > 'maxmemory'.")
             }
             ClientError::TooLarge { max_bytes, .. } => format!(
-                "ERR string exceeds maximum allowed size ({max_bytes} bytes, max_value_bytes)"
+                "ERR string exceeds maximum allowed size ({max_bytes} bytes, redis_max_value_bytes)"
             )
             .into(),
             ClientError::NotReady(why) => format!("LOADING the node is not ready: {why}").into(),
@@ -139,6 +137,11 @@ impl Reply {
             self.refused.get_or_insert(NoRoom::Busy);
         }
         self.refused.is_none()
+    }
+
+    /// Whether there is only a null from this place on.
+    pub(crate) fn is_nothing_from(&self, begun: usize) -> bool {
+        matches!(self.bytes.get(begun..), Some(b"*-1\r\n" | b"$-1\r\n" | b"_\r\n"))
     }
 
     /// Counts what was written, even if there is no room.
@@ -274,8 +277,19 @@ impl Reply {
     }
 
     pub(crate) fn float(&mut self, number: f64) {
-        let text = float_text(number);
-        if self.is_resp3 { self.line(b',', text.as_bytes()) } else { self.bulk(text) }
+        match as_whole(number) {
+            _ if !self.is_resp3 => self.float_bulk(number),
+            Some(whole) => self.number(b',', whole),
+            None => self.line(b',', float_text(number).as_bytes()),
+        }
+    }
+
+    /// A number as a string.
+    pub(crate) fn float_bulk(&mut self, number: f64) {
+        match as_whole(number) {
+            Some(whole) => self.bulk(digits(whole, &mut [0; 20])),
+            None => self.bulk(float_text(number)),
+        }
     }
 
     pub(crate) fn null(&mut self) {
@@ -323,25 +337,36 @@ impl Reply {
     }
 
     fn number(&mut self, kind: u8, number: i64) {
-        self.bytes.push(kind);
-        if let (0..10, Ok(digit)) = (number, u8::try_from(number)) {
-            self.bytes.extend_from_slice(&[b'0' + digit, b'\r', b'\n']);
-            return;
+        match u8::try_from(number) {
+            Ok(digit @ 0..10) => self.bytes.extend_from_slice(&[kind, b'0' + digit, b'\r', b'\n']),
+            Ok(two @ 10..100) => self.bytes.extend_from_slice(&[
+                kind,
+                b'0' + two / 10,
+                b'0' + two % 10,
+                b'\r',
+                b'\n',
+            ]),
+            _ => self.line(kind, digits(number, &mut [0; 20])),
         }
-        let (mut digits, mut from, mut left) = ([0; 20], 20, number.unsigned_abs());
-        while left > 0 {
-            from -= 1;
-            if let Some(digit) = digits.get_mut(from) {
-                *digit = b'0' + u8::try_from(left % 10).unwrap_or_default();
-            }
-            left /= 10;
-        }
-        if number < 0 {
-            self.bytes.push(b'-');
-        }
-        self.bytes.extend_from_slice(digits.get(from..).unwrap_or_default());
-        self.bytes.extend_from_slice(b"\r\n");
     }
+}
+
+/// A number as text, at the end of this buffer.
+fn digits(number: i64, buffer: &mut [u8; 20]) -> &[u8] {
+    let (mut left, mut len) = (number.unsigned_abs(), 0);
+    for place in buffer.iter_mut().rev() {
+        *place = if left > 0 || len == 0 {
+            b'0' + u8::try_from(left % 10).unwrap_or_default()
+        } else {
+            b'-'
+        };
+        if left == 0 && len > 0 {
+            len += usize::from(number < 0);
+            break;
+        }
+        (left, len) = (left / 10, len + 1);
+    }
+    buffer.get(buffer.len() - len..).unwrap_or_default()
 }
 
 #[cfg(test)]

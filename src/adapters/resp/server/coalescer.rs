@@ -23,7 +23,7 @@ use crate::ports::{
 };
 
 /// A program is not longer, unless a single connection has sent more.
-const MAX_BYTES: usize = 256 * 1_024;
+pub(super) const MAX_BYTES: usize = 256 * 1_024;
 
 /// How long a client waits if a disk blocks the thread that carries its commands out. Otherwise, the node answers earlier.
 const PATIENCE: Duration = Duration::from_secs(10);

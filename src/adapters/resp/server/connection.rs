@@ -8,6 +8,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -21,6 +22,7 @@ use crate::adapters::resp::commands::command::{Command, Flags};
 use crate::adapters::resp::commands::context::check_arity;
 use crate::adapters::resp::protocol::parser::{Argument, Limits, Parsed, Parser};
 use crate::adapters::resp::protocol::reply::CommandError;
+use crate::domain::MAX_VALUE_BYTES;
 use crate::ports::{ChangeWaiter, yield_to_ready_tasks};
 
 use super::client_stream::ClientStream;
@@ -35,7 +37,7 @@ const MAX_COMMAND_BYTES: usize = 1 << 20;
 const YIELD_AFTER_BYTES: usize = 64 * 1_024;
 
 /// The maximum number of arguments of a command.
-const MAX_ARGUMENTS: usize = 1_024 * 1_024;
+const MAX_ARGUMENTS: usize = 4 << 20;
 
 /// Puts the words of a line with quotes into a buffer of their own. Returns it, and their places.
 fn own_buffer(words: &[Vec<u8>]) -> (Bytes, Vec<Argument>) {
@@ -157,10 +159,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     /// The complete commands in the buffer, the place behind them, and what is wrong with the next one.
     fn take_complete(&mut self) -> (Vec<Parsed>, usize, Option<CommandError>) {
-        let options = &self.session.services.options;
         let limits = if self.session.client.is_some() {
-            let argument_bytes = options.max_body_bytes();
-            Limits { arguments: MAX_ARGUMENTS, argument_bytes, is_known: true }
+            Limits { arguments: MAX_ARGUMENTS, argument_bytes: MAX_VALUE_BYTES, is_known: true }
         } else {
             Limits::UNKNOWN_CLIENT
         };
@@ -193,7 +193,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     (arguments, Some(own))
                 }
                 Parsed::Refused(error) => {
-                    self.run(batch.take()).await?;
+                    if self.run(batch.take()).await? == Flow::Close {
+                        return Ok(Flow::Close);
+                    }
                     let begun = self.session.reply.bytes.len();
                     self.session.refuse(&error, Instant::now());
                     self.apply_reply_mode(begun);
@@ -207,6 +209,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             let command = Command::find(name);
             if let Some(command) = command.filter(|command| self.session.is_data_command(command))
                 && own.is_none()
+                && (!command.has(Flags::BLOCKS)
+                    || timeout_of(command, &slices(buffer, &arguments)).is_ok())
             {
                 let new = || {
                     let shared = Arc::clone(&self.session.services.shared);
@@ -215,7 +219,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 batch.get_or_insert_with(new).push(command, arguments);
                 continue;
             }
-            self.run(batch.take()).await?;
+            if self.run(batch.take()).await? == Flow::Close {
+                return Ok(Flow::Close);
+            }
             if self.session.reply.len() > UNCOUNTED_BYTES / 2 {
                 self.send().await?;
             }
@@ -252,8 +258,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 return Ok(Flow::Close);
             }
         }
-        self.run(batch).await?;
-        Ok(Flow::Continue)
+        self.run(batch).await
     }
 
     /// Removes the reply that begins at this place, if the client does not want it.
@@ -269,21 +274,40 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
     }
 
-    async fn run(&mut self, mut next: Option<Batch>) -> io::Result<()> {
-        while let Some(batch) = next {
-            next = self.session.run(batch).await;
-            if next.is_some() {
-                self.send().await?;
+    /// Carries out commands on the data. Those that may wait are first tried together with the others.
+    async fn run(&mut self, mut next: Option<Batch>) -> io::Result<Flow> {
+        let mut was_tried = false;
+        while let Some(mut batch) = next.filter(|batch| !batch.commands.is_empty()) {
+            let is_alone = was_tried || batch.commands.len() == 1;
+            let Some((command, arguments)) = is_alone.then(|| batch.take_blocking()).flatten()
+            else {
+                (next, was_tried) = (self.session.run(batch).await, true);
+                if next.is_some() {
+                    self.send().await?;
+                }
+                continue;
+            };
+            // The replies to the commands before do not wait.
+            self.send().await?;
+            let flow =
+                self.block(command, &arguments.iter().map(|it| &**it).collect::<Vec<_>>()).await?;
+            if flow == Flow::Close || self.session.check_token() == Flow::Close {
+                return Ok(Flow::Close);
             }
+            // The token may have been revoked while the client waited.
+            batch.caller = self.session.caller();
+            if self.session.client.is_none() {
+                let error = CommandError::new("NOAUTH Authentication required.");
+                batch.commands.drain(..).for_each(|_| self.session.refuse(&error, Instant::now()));
+            }
+            (next, was_tried) = (Some(batch), false);
         }
-        Ok(())
+        Ok(Flow::Continue)
     }
 
     /// Carries out a command that may have to wait until another client adds something.
     async fn block(&mut self, command: &'static Command, arguments: &[&[u8]]) -> io::Result<Flow> {
-        let timeout = check_arity(command, arguments.len())
-            .and_then(|()| blocking_timeout(command, arguments));
-        let timeout = match timeout {
+        let timeout = match timeout_of(command, arguments) {
             Ok(timeout) => timeout,
             Err(error) => {
                 self.session.reply.error(&error);
@@ -301,8 +325,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             if !self.session.reply.bytes.starts_with(b"-") {
                 changes.done();
             }
-            let nothing = [&b"*-1\r\n"[..], b"$-1\r\n", b"_\r\n"];
-            if !nothing.contains(&self.session.reply.bytes.as_slice()) {
+            if !self.session.reply.is_nothing_from(0) {
                 return Ok(flow);
             }
             let info = Arc::clone(&self.session.info);
@@ -409,6 +432,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             () = reached(deadline) => Ok(false),
         }
     }
+}
+
+/// How long a blocking command may wait.
+fn timeout_of(command: &Command, arguments: &[&[u8]]) -> Result<Option<Duration>, CommandError> {
+    check_arity(command, arguments.len()).and_then(|()| blocking_timeout(command, arguments))
 }
 
 /// Completes at the deadline, or never if there is none.

@@ -15,6 +15,7 @@ use crate::adapters::resp::commands::table::COMMANDS;
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::scripts::engine::REDIS_VERSION;
+use crate::domain::MAX_VALUE_BYTES;
 use crate::ports::NodeStats;
 
 use super::session::Session;
@@ -168,7 +169,7 @@ impl Session {
                     ("maxmemory-policy", "noeviction".to_owned()),
                     ("notify-keyspace-events", String::new()),
                     ("port", self.services.port.to_string()),
-                    ("proto-max-bulk-len", options.max_body_bytes().to_string()),
+                    ("proto-max-bulk-len", MAX_VALUE_BYTES.to_string()),
                     ("save", String::new()),
                     ("timeout", "0".to_owned()),
                 ];

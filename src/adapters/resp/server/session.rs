@@ -28,7 +28,7 @@ use crate::ports::{ClientApi, Program, ProgramAnswer, RequestOptions, Verdict};
 
 use super::client_stream;
 use super::clients::ClientInfo;
-use super::coalescer::Coalescer;
+use super::coalescer::{self, Coalescer};
 use super::messages::{Delivery, Mailbox};
 use super::shared::Shared;
 
@@ -162,7 +162,6 @@ impl Session {
     /// Whether a command can be carried out together with others. If not, it is refused here, or concerns the connection.
     pub(crate) fn is_data_command(&self, command: &Command) -> bool {
         matches!(command.run, Run::Data(_))
-            && !command.has(Flags::BLOCKS)
             && self.queued.is_none()
             && self.client.is_some()
             && self.reply_mode == ReplyMode::On
@@ -219,8 +218,9 @@ impl Session {
         let slots = RequestSlots::new(&metrics.in_flight, options.max_in_flight());
         let _slot =
             slots.take().map_err(|error| CommandError::from(format!("BUSY {}", error.message)))?;
-        // A script may take all the time that a program has.
-        match coalescer.as_ref().filter(|_| batch.writes() && !batch.has_scripts()) {
+        // A script may take all the time that a program has, and a long batch has more.
+        let is_brief = || !batch.has_scripts() && batch.bytes() <= coalescer::MAX_BYTES;
+        match coalescer.as_ref().filter(|_| batch.writes() && is_brief()) {
             Some(coalescer) => Ok(coalescer.run(batch).await?),
             None => Ok(api.run(batch, RequestOptions::default()).await?),
         }
@@ -377,12 +377,12 @@ impl Session {
             )
             .into());
         }
-        let limit = self.services.options.max_body_bytes();
+        let limit = self.services.options.max_pending_bytes();
         if let Some(queued) = &mut self.queued {
             queued.bytes += arguments.iter().map(|argument| argument.len() + 32).sum::<usize>();
             if queued.bytes > limit {
                 return Err(CommandError::new(
-                    "ERR the transaction is too long; split it, use a pipeline without MULTI, or raise max_body_bytes",
+                    "ERR the transaction is too long; split it, use a pipeline without MULTI, or raise max_pending_bytes",
                 ));
             }
             queued.commands.push((command, arguments.iter().map(|text| text.to_vec()).collect()));

@@ -14,12 +14,14 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::adapters::config::ConfigInputs;
+use crate::adapters::entry_json::{JsonBytes, JsonValue};
+use crate::adapters::http::request::limits::MAX_LARGE_BODY_BYTES;
 use crate::adapters::record_lines::MAX_LINE_BYTES;
 use crate::app::cli::command_error::CommandError;
 use crate::app::cli::session::Session;
 use crate::app::daemon::errors::RunError;
 
-use super::batch::{Batch, BatchAnswer, Line, Nodes, Operation, PROGRESS_INTERVAL};
+use super::batch::{BATCH_BYTES, Batch, BatchAnswer, Line, Nodes, Operation, PROGRESS_INTERVAL};
 
 /// How many requests are sent at a time. All lines with one key go the same way, so the last one counts.
 const WAYS: usize = 4;
@@ -217,8 +219,20 @@ fn operation(line: &[u8], before: Option<(u64, bool)>) -> Result<Parsed, String>
         (None, None) => "expire",
         _ => "add",
     };
-    let operation = json!({ call: Line { key, member, value, expires: None, ttl_ms } });
-    Ok((hash, Some((operation.to_string(), expires))))
+    let line = Line { key, member, value, expires: None, ttl_ms };
+    let mut operation = json!({ call: &line }).to_string();
+    if operation.len() > MAX_LARGE_BODY_BYTES - 2 * BATCH_BYTES {
+        // Text with many control characters is up to six times as long in JSON. Redis clients see no difference.
+        let binary = |bytes: &JsonBytes<'_>| JsonBytes::Binary(bytes.as_bytes().to_vec().into());
+        let value = line.value.as_ref().map(|value| match value {
+            JsonValue::Bytes(bytes) => JsonValue::Bytes(binary(bytes)),
+            JsonValue::Element(bytes) => JsonValue::Element(binary(bytes)),
+            JsonValue::Score(score) => JsonValue::Score(*score),
+        });
+        let member = line.member.as_ref().map(binary);
+        operation = json!({ call: Line { member, value, ..line } }).to_string();
+    }
+    Ok((hash, Some((operation, expires))))
 }
 
 /// Sends batches one after the other. Operations that a busy node has refused, or that reached too few nodes, are

@@ -1,0 +1,76 @@
+//! `SizeLimits`: how long the keys, members and values of a request may be.
+//!
+//! Redis clients may write far larger ones than HTTP clients. To reach these, a request has the header `Lally-Limits: redis`.
+//! `lally export`, `lally import` and the console send it.
+
+use axum::http::{HeaderMap, HeaderName};
+
+use crate::adapters::clients::errors::ApiError;
+use crate::domain::{Key, MAX_VALUE_BYTES};
+
+use super::headers::find_header;
+
+/// The header, and its only value.
+pub(crate) const REDIS_LIMITS: (HeaderName, &str) =
+    (HeaderName::from_static("lally-limits"), "redis");
+
+/// The longest key and member without the header, in bytes.
+pub(crate) const MAX_KEY_BYTES: usize = 1_024;
+pub(crate) const MAX_MEMBER_BYTES: usize = 65_536;
+
+/// With the header, a body has room for the longest member and the longest value, both in base64.
+pub(crate) const MAX_LARGE_BODY_BYTES: usize = 3 * MAX_VALUE_BYTES;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SizeLimits {
+    Http,
+    Redis,
+}
+
+impl SizeLimits {
+    pub(crate) fn of(headers: &HeaderMap) -> Self {
+        let (name, value) = REDIS_LIMITS;
+        if find_header(headers, &name).is_some_and(|given| given == value) {
+            Self::Redis
+        } else {
+            Self::Http
+        }
+    }
+
+    /// Fails if a key or its member is not allowed.
+    pub(crate) fn check(self, key: &Key) -> Result<(), ApiError> {
+        let (bytes, member_bytes) = (key.as_bytes().len(), key.member().map_or(0, <[u8]>::len));
+        let wrong = match bytes {
+            _ if self == Self::Redis => return Ok(()),
+            0 => format!("the key is empty; it must have 1 to {MAX_KEY_BYTES} bytes"),
+            _ if bytes > MAX_KEY_BYTES => {
+                format!("the key has {bytes} bytes; it must have 1 to {MAX_KEY_BYTES} bytes")
+            }
+            _ if member_bytes > MAX_MEMBER_BYTES => {
+                format!(
+                    "the member has {member_bytes} bytes; it must have at most {MAX_MEMBER_BYTES} bytes"
+                )
+            }
+            _ => return Ok(()),
+        };
+        Err(ApiError::bad_request(wrong))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_the_header_keys_have_1_to_1024_bytes() {
+        let key = |bytes| Key::new(vec![b'k'; bytes]).unwrap();
+        let member = |bytes| key(1).with_member(vec![b'm'; bytes]).unwrap();
+        for (key, says) in [(key(0), "empty"), (key(1_025), "1025"), (member(65_537), "65537")] {
+            assert!(SizeLimits::Http.check(&key).unwrap_err().message.contains(says));
+            assert!(SizeLimits::Redis.check(&key).is_ok());
+        }
+        for key in [key(1), key(1_024), member(0), member(65_536)] {
+            assert!(SizeLimits::Http.check(&key).is_ok());
+        }
+    }
+}

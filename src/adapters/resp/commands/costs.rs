@@ -1,0 +1,145 @@
+//! Checks how the cost of each command grows. It counts [steps](work), so the result does not depend on the machine.
+
+use std::sync::Arc;
+
+use crate::app::fixture::{Fixture, TestNode};
+use crate::domain::Access;
+use crate::domain::data::work;
+use crate::ports::RequestOptions;
+
+use super::batch::{Batch, Caller};
+use super::command::{Command, Run};
+use super::table::COMMANDS;
+use super::watched::Watched;
+
+const CASES: &str = include_str!("../../../../benches/commands.txt");
+
+const SMALL: usize = 300;
+const LARGE: usize = 20 * SMALL;
+
+/// How a command grows, the command, and what restores the data.
+fn cases() -> impl Iterator<Item = (&'static str, &'static str, Option<&'static str>)> {
+    CASES.lines().filter(|line| !line.starts_with('#')).map(|line| {
+        let mut fields = line.split(" | ");
+        (fields.next().unwrap(), fields.next().unwrap(), fields.next())
+    })
+}
+
+/// Runs commands as one pipeline. Returns the steps.
+async fn run(node: &TestNode, commands: impl IntoIterator<Item = String>) -> u64 {
+    let text = commands.into_iter().collect::<Vec<_>>().join("\n");
+    let caller = Caller { db: 0, is_resp3: false, is_waiting: false, access: Access::EVERYTHING };
+    let mut batch = Batch::new(Arc::default(), caller, text.clone().into());
+    let place = |word: &str| word.as_ptr().addr() - text.as_ptr().addr();
+    for line in text.lines() {
+        let words = line.split(' ').map(|word| place(word)..place(word) + word.len());
+        match Command::find(line.split(' ').next().unwrap().as_bytes()).unwrap() {
+            command if matches!(command.run, Run::Data(_)) => batch.push(command, words.collect()),
+            // `EXEC` does what `WATCH` does.
+            _ => {
+                let seen = Watched { newest: <_>::default(), checksum: 0 };
+                batch.watched = Some([(crate::app::fixture::key("h"), seen)].into());
+            }
+        }
+    }
+    let (before, mut next) = (work::steps(), Some(batch));
+    while let Some(batch) = next.map(Arc::new) {
+        let answer = node.client().run(Arc::clone(&batch) as _, RequestOptions::default()).await;
+        let reply = answer.unwrap().reply;
+        let outcomes = &reply[reply.len() - batch.commands.len()..];
+        next = batch.rest(outcomes);
+        let done = outcomes.len() - next.as_ref().map_or(0, |rest| rest.commands.len());
+        assert!(outcomes[..done].iter().all(|it| *it == 0), "{}", &text[..text.len().min(80)]);
+    }
+    work::steps() - before
+}
+
+/// A node with the data that the cases expect, from which as many further members were `removed`.
+async fn node(size: usize, removed: usize) -> TestNode {
+    let node = Fixture::with_peers([]).build();
+    let all = |start: &str, form: &str, numbers: std::ops::Range<usize>| {
+        let words = numbers.map(|number| filled(form, number)).collect::<Vec<_>>();
+        format!("{start} {}", words.join(" "))
+    };
+    let forms = [
+        ("HSET h", "m:# v"),
+        ("SADD s", "m:#"),
+        ("RPUSH l", "m:#"),
+        ("ZADD z", "% m:#"),
+        ("ZADD lex", "0 m:#"),
+    ];
+    run(&node, forms.map(|(start, form)| all(start, form, 0..size + removed))).await;
+    run(
+        &node,
+        [
+            all("MSET", "key:# v", 0..size),
+            all("SADD s10", "m:#", 0..10),
+            all("ZADD z10", "% m:#", 0..10),
+        ],
+    )
+    .await;
+    if removed > 0 {
+        let removals = ["HDEL h", "SREM s", "ZREM z", "ZREM lex"]
+            .map(|start| all(start, "m:#", size..size + removed));
+        run(&node, removals.into_iter().chain([format!("RPOP l {removed}")])).await;
+    }
+    node
+}
+
+fn filled(form: &str, number: usize) -> String {
+    form.replace('#', &format!("{number:08}"))
+        .replace('%', &number.to_string())
+        .replace('@', &work::steps().to_string())
+}
+
+/// The steps of each command of a pipeline of this length.
+async fn steps(
+    node: &TestNode,
+    size: usize,
+    count: usize,
+    (command, restore): (&str, Option<&str>),
+) -> u64 {
+    let pipeline = |form| (0..count).map(move |place| filled(form, (size / 2 + place * 7) % size));
+    let steps = run(node, pipeline(command)).await;
+    if let Some(restore) = restore {
+        run(node, pipeline(restore)).await;
+    }
+    steps / count as u64
+}
+
+#[test]
+fn every_command_on_data_has_a_case() {
+    let is_on_data =
+        |command: &&Command| matches!(command.run, Run::Data(_)) && command.group != "scripting";
+    for command in
+        COMMANDS.iter().filter(is_on_data).filter(|it| !["ping", "echo", "time"].contains(&it.name))
+    {
+        let has_case = cases()
+            .any(|(_, case, _)| case.split(' ').next().unwrap().eq_ignore_ascii_case(command.name));
+        assert!(has_case, "benches/commands.txt lacks {}", command.name);
+    }
+}
+
+#[tokio::test]
+async fn no_command_costs_more_than_documented() {
+    let (small, large, churned) =
+        (node(SMALL, 0).await, node(LARGE, 0).await, node(SMALL, LARGE).await);
+    let mut wrong = Vec::new();
+    for (growth, command, restore) in cases() {
+        let (case, is_linear) = ((command, restore), growth != "1");
+        let count = if is_linear { 1 } else { 8 };
+        let base = steps(&small, SMALL, count, case).await + 30;
+        let factor = if is_linear { 2 * (LARGE / SMALL) as u64 } else { 2 };
+        let mut check = |what: &str, steps: u64, max: u64| {
+            wrong.extend(
+                (steps > max).then(|| format!("{command}, {what}: {steps} steps, more than {max}")),
+            );
+        };
+        check("20 times the data", steps(&large, LARGE, count, case).await, factor * base);
+        check("after many removals", steps(&churned, SMALL, count, case).await, 3 * base);
+        if !is_linear {
+            check("in a long pipeline", steps(&large, LARGE, 128, case).await, 4 * base);
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}

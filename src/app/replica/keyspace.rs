@@ -1,0 +1,458 @@
+//! `Keyspace`: the records of a node in its [`Store`], with their digests, their counts, and the keys that will expire.
+//!
+//! Every change of a record goes through this type, which keeps these in step. Readers get snapshots, and hold no lock.
+
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+
+use crate::domain::{
+    Bucket, BucketSet, Cursor, DATABASES, Digest, DigestLevel, Editor, Effect, Entry, ExpiryQueue,
+    Key, KeyChange, KeyHash, KeyList, KeyPage, KeyState, KeyedEntry, Merged, PARTITION_BUCKETS,
+    PARTITIONS, Partition, ReadTarget, Record, SLICES, StoreStats, Timestamp, split_database,
+};
+use crate::ports::Store;
+
+/// How many records a scan takes from the store at a time.
+const SCANNED_AT_ONCE: usize = 1_024;
+
+/// More memory than this is freed on another thread, if there is one. It would take about half a millisecond.
+const FREED_AT_ONCE_BYTES: u64 = 1 << 20;
+
+/// More entries are not merged under a lock. It would take about half a millisecond.
+const MERGED_UNDER_LOCK: usize = 256;
+
+/// With more entries, the summaries of one bucket are longer than the digests of all slices.
+const LARGE_PARTITION: u64 = 16_384;
+
+type Digests = [u64; PARTITION_BUCKETS];
+
+/// The data of a node.
+pub struct Keyspace {
+    store: Arc<dyn Store>,
+    /// The lock is held while a record of the partition changes.
+    partitions: Box<[Mutex<PartitionState>]>,
+    digest: AtomicU64,
+    /// See [`StoreStats::to_array`].
+    stats: [AtomicU64; 6],
+    keys: [KeyCounts; DATABASES as usize],
+    /// Each key is queued for the time when its record is [due](Record::due), or for an earlier one.
+    pub(super) due: Mutex<ExpiryQueue>,
+    /// Held during a recount, so that there is only one at a time.
+    recounting: Mutex<()>,
+}
+
+/// The number of keys in a database.
+#[derive(Default)]
+struct KeyCounts {
+    all: AtomicU64,
+    /// Set when it gets its first key.
+    by_partition: OnceLock<Box<[AtomicU32]>>,
+}
+
+#[derive(Default)]
+struct PartitionState {
+    digests: Digests,
+    /// About how many entries it has.
+    entries: u64,
+    /// While the partition is recounted: what the records that have changed were when that began.
+    changed: Option<BTreeMap<Key, Record>>,
+}
+
+/// A snapshot of a record, into which writes are merged before they are logged.
+pub(crate) struct Replacement {
+    hash: KeyHash,
+    old: Record,
+    new: Record,
+    effect: Option<Effect>,
+    /// The result of each write, with its number.
+    results: Vec<(usize, Merged)>,
+}
+
+impl Replacement {
+    pub(crate) const fn record(&self) -> &Record {
+        &self.new
+    }
+
+    pub(crate) const fn is_changed(&self) -> bool {
+        self.effect.is_some()
+    }
+
+    /// Merges the writes with these numbers in.
+    pub(crate) fn merge(
+        &mut self,
+        writes: &[impl Borrow<KeyedEntry>],
+        numbers: impl Iterator<Item = usize>,
+    ) {
+        let ((), effect) =
+            self.new.edit(self.hash, |editor| {
+                self.results.extend(numbers.filter_map(|number| {
+                    Some((number, editor.merge(writes.get(number)?.borrow())))
+                }));
+            });
+        match &mut self.effect {
+            Some(all) => all.extend(effect),
+            None => self.effect = Some(effect),
+        }
+    }
+}
+
+impl Keyspace {
+    /// The data in this store, which must be empty.
+    pub fn new(store: Arc<dyn Store>) -> Self {
+        Self {
+            store,
+            partitions: (0..PARTITIONS).map(|_| Mutex::default()).collect(),
+            digest: AtomicU64::new(0),
+            stats: Default::default(),
+            keys: Default::default(),
+            due: Mutex::default(),
+            recounting: Mutex::default(),
+        }
+    }
+
+    #[expect(clippy::indexing_slicing, reason = "there is one for every partition")]
+    fn partition(&self, partition: Partition) -> &Mutex<PartitionState> {
+        &self.partitions[partition.index()]
+    }
+
+    /// All that is held of the key that this belongs to.
+    pub fn record(&self, key: &Key) -> Option<Record> {
+        self.store.read(KeyHash::of_bytes(key.as_bytes()), key.as_bytes())
+    }
+
+    /// See [`Record::read`].
+    pub fn read(&self, key: &Key) -> KeyState {
+        self.record(key).map(|record| record.read(key)).unwrap_or_default()
+    }
+
+    /// The own entry of this key, or the entry of this part.
+    pub fn get(&self, key: &Key) -> Option<Entry> {
+        self.read(key).own
+    }
+
+    /// See [`Record::view`].
+    pub fn view(&self, target: &ReadTarget) -> KeyState {
+        self.record(target.key()).map(|record| record.view(target)).unwrap_or_default()
+    }
+
+    /// Changes the record of the key that this belongs to, atomically.
+    pub(super) fn edit(&self, key: &Key, mut change: impl FnMut(&mut Editor<'_>)) {
+        let hash = KeyHash::of_bytes(key.as_bytes());
+        self.update(hash, key, |record| Some(record.edit(hash, &mut change).1));
+    }
+
+    /// Begins to change a snapshot of the record of a key.
+    pub(crate) fn begin_replacement(&self, key: &Key) -> Replacement {
+        let hash = KeyHash::of_bytes(key.as_bytes());
+        let old =
+            self.store.read(hash, key.as_bytes()).unwrap_or_else(|| Record::new(key.as_bytes()));
+        Replacement { hash, new: old.clone(), old, effect: None, results: Vec::new() }
+    }
+
+    /// Puts a changed snapshot in the place of its record, and returns the result of each write. If the record has changed
+    /// meanwhile, this does nothing and returns none.
+    pub(super) fn replace(&self, replacement: Replacement) -> Vec<(usize, Merged)> {
+        let Replacement { hash, old, new, mut effect, results } = replacement;
+        self.update(hash, &Key::of_record(&old), |record| {
+            let effect = effect
+                .take_if(|_| record.is_same(&old) || (record.is_empty() && old.is_empty()))?;
+            *record = new.clone();
+            Some(effect)
+        });
+        if effect.is_none() { results } else { Vec::new() }
+    }
+
+    fn update(
+        &self,
+        hash: KeyHash,
+        key: &Key,
+        mut change: impl FnMut(&mut Record) -> Option<Effect>,
+    ) {
+        let (mut partition, mut effect) = (self.partition(hash.partition()).lock(), None);
+        self.store.update(hash, key.as_bytes(), &mut |record| {
+            if let Some(changed) = &mut partition.changed {
+                changed.entry(key.whole()).or_insert_with(|| record.clone());
+            }
+            effect = change(record);
+        });
+        let Some(effect) = effect else { return };
+        self.flip(&mut partition, effect.digests());
+        let entries = |stats: StoreStats| stats.keys + stats.parts + stats.tombstones;
+        partition.entries = partition.entries + entries(effect.after) - entries(effect.before);
+        self.count(hash.partition(), key, &effect);
+        drop(partition);
+        if let Some(due) = effect.due {
+            self.due.lock().push(key.whole(), due);
+        }
+        if effect.garbage_bytes() > FREED_AT_ONCE_BYTES
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn_blocking(move || drop(effect));
+        }
+    }
+
+    fn flip(&self, partition: &mut PartitionState, by: &Digests) {
+        partition.digests.iter_mut().zip(by).for_each(|(digest, by)| *digest ^= by);
+        self.digest.fetch_xor(by.iter().fold(0, |all, one| all ^ one), Ordering::Relaxed);
+    }
+
+    fn count(&self, partition: Partition, key: &Key, Effect { before, after, .. }: &Effect) {
+        let counts = before.to_array().into_iter().zip(after.to_array());
+        for (count, (before, after)) in self.stats.iter().zip(counts) {
+            // Most writes do not change the counts, and writing to memory that all cores share is expensive.
+            if before != after {
+                count.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+            }
+        }
+        let zeros = || (0..PARTITIONS).map(|_| AtomicU32::new(0)).collect();
+        if before.keys != after.keys
+            && let Some(keys) = self.keys.get(split_database(key.as_bytes()).0 as usize)
+            && let Some(count) = keys.by_partition.get_or_init(zeros).get(partition.index())
+        {
+            count.fetch_add(if after.keys > 0 { 1 } else { u32::MAX }, Ordering::Relaxed);
+            keys.all.fetch_add(after.keys.wrapping_sub(before.keys), Ordering::Relaxed);
+        }
+    }
+
+    /// Merges an entry in. A node must have logged it.
+    pub fn merge(&self, write: &KeyedEntry) -> Merged {
+        let mut merged = Merged::Unchanged;
+        self.edit(&write.key, |editor| merged = editor.merge(write));
+        merged
+    }
+
+    /// Merges entries of one key in, so that readers see all of them or none. Appends their results.
+    pub fn merge_together(&self, writes: &[&KeyedEntry], results: &mut Vec<Merged>) {
+        let Some(KeyedEntry { key, .. }) = writes.first() else { return };
+        if writes.len() > MERGED_UNDER_LOCK {
+            let mut next = self.begin_replacement(key);
+            next.merge(writes, 0..writes.len());
+            let merged = self.replace(next);
+            if !merged.is_empty() {
+                return results.extend(merged.into_iter().map(|(_, merged)| merged));
+            }
+        }
+        self.edit(key, |editor| results.extend(writes.iter().map(|write| editor.merge(write))));
+    }
+
+    /// See [`Editor::change`].
+    pub fn change(&self, key: &Key, change: &KeyChange) -> bool {
+        let mut is_changed = false;
+        self.edit(key, |editor| is_changed = editor.change(key, change));
+        is_changed
+    }
+
+    /// The digest of all entries.
+    pub fn digest(&self) -> Digest {
+        Digest::from_u64(self.digest.load(Ordering::Relaxed))
+    }
+
+    /// The digests of all [`BUCKETS`](crate::domain::BUCKETS), by bucket number.
+    pub fn bucket_digests(&self) -> Vec<u64> {
+        let digests: Vec<Digests> = self.partitions.iter().map(|it| it.lock().digests).collect();
+        digests.into_flattened()
+    }
+
+    /// The digests of a level. Those of slices take long.
+    pub fn level_digests(&self, level: &DigestLevel) -> Vec<u64> {
+        let DigestLevel::SlicesOf(partition) = level else {
+            return level.of(&self.bucket_digests());
+        };
+        let mut digests = vec![0; SLICES];
+        for (hash, record) in self.records(KeyHash::all_of(*partition)) {
+            record.visit_fingerprints(hash, |hash, print| {
+                digests.get_mut(hash.slice()).into_iter().for_each(|digest| *digest ^= print);
+            });
+        }
+        digests
+    }
+
+    /// Whether a partition has so many entries that it is compared in slices.
+    pub(crate) fn is_large(&self, partition: Partition) -> bool {
+        self.partition(partition).lock().entries > LARGE_PARTITION
+    }
+
+    /// The current counts and sizes.
+    pub fn stats(&self) -> StoreStats {
+        StoreStats::from_array(self.stats.each_ref().map(|count| count.load(Ordering::Relaxed)))
+    }
+
+    /// [`StoreStats::keys`] for one database.
+    pub fn keys_of(&self, database: u32) -> u64 {
+        self.keys.get(database as usize).map_or(0, |keys| keys.all.load(Ordering::Relaxed))
+    }
+
+    /// [`StoreStats::keys`] for each partition of a database. Empty if it has no keys.
+    fn keys_by_partition(&self, database: u32) -> &[AtomicU32] {
+        let keys = self.keys.get(database as usize).filter(|_| self.keys_of(database) > 0);
+        keys.and_then(|keys| keys.by_partition.get()).map_or(&[], |counts| counts)
+    }
+
+    /// A place in a listing, for a random number. The more keys a database has in a partition, the more likely it is there.
+    pub(crate) fn random_place(&self, database: u32, random: u64) -> Cursor {
+        let mut before = random.checked_rem(self.keys_of(database)).unwrap_or_default();
+        let found = self.keys_by_partition(database).iter().position(|count| {
+            let left = before.checked_sub(count.load(Ordering::Relaxed).into());
+            before = left.unwrap_or_default();
+            left.is_none()
+        });
+        let partition = found.and_then(|index| Partition::new(u32::try_from(index).ok()?));
+        partition.map_or_else(Cursor::default, |it| Cursor::of(KeyHash::within(it, random)))
+    }
+
+    /// The records with hashes in a range, in order. No lock is held while the caller works on one.
+    pub(crate) fn records(
+        &self,
+        range: RangeInclusive<KeyHash>,
+    ) -> impl Iterator<Item = (KeyHash, Record)> {
+        let (mut from, last) = (Some(*range.start()), *range.end());
+        let next_few = move || {
+            let mut found: Vec<(KeyHash, Record)> = Vec::new();
+            self.store.scan(from.take()?..=last, &mut |hash, record| {
+                if found.len() >= SCANNED_AT_ONCE
+                    && found.last().is_some_and(|(last, _)| *last != hash)
+                {
+                    from = Some(hash);
+                    return false;
+                }
+                found.push((hash, record.clone()));
+                true
+            });
+            Some(found)
+        };
+        std::iter::from_fn(next_few).flatten()
+    }
+
+    /// The keys and parts in these buckets, including those of tombstones, ordered by bucket. Those that are merged in while this
+    /// runs may be missing. Costs a scan of the partitions of these buckets.
+    pub fn keys_in(&self, buckets: &BucketSet) -> KeyList {
+        let (mut all, mut by_bucket) =
+            (KeyList::default(), <[KeyList; PARTITION_BUCKETS]>::default());
+        for range in buckets.partitions() {
+            let mut records = self.records(range).peekable();
+            while let Some((hash, record)) = records.next() {
+                record.visit_keys(hash, |hash, key| {
+                    let list = by_bucket.get_mut(hash.bucket().index() % PARTITION_BUCKETS);
+                    list.filter(|_| buckets.includes(hash))
+                        .into_iter()
+                        .for_each(|list| list.push(key()));
+                });
+                if records.peek().is_none_or(|(next, _)| next.partition() != hash.partition()) {
+                    all.extend(by_bucket.iter_mut().flatten());
+                }
+            }
+        }
+        all
+    }
+
+    /// At most `limit` live keys with this prefix, in the order of a listing. A page may be shorter, and may even be empty,
+    /// although more keys follow: each call looks at a small part of the keys only. Keys that share a [`Cursor`] are returned
+    /// together, even beyond the limit.
+    ///
+    /// Partitions without keys of the database cost nothing. `None` stands for all databases.
+    pub fn list(
+        &self,
+        database: Option<u32>,
+        from: Cursor,
+        prefix: &[u8],
+        limit: usize,
+        now: Timestamp,
+    ) -> KeyPage {
+        let (mut page, mut last) = (KeyPage::default(), from);
+        let first = KeyHash::from_u64(from.first_hash());
+        let databases = database.map_or(0..DATABASES, |only| only..only + 1);
+        let counts: Vec<_> =
+            databases.map(|it| self.keys_by_partition(it)).filter(|it| !it.is_empty()).collect();
+        let next_used = |from: usize| {
+            let has_keys = |count: &AtomicU32| count.load(Ordering::Relaxed) > 0;
+            let skipped = counts.iter().filter_map(|it| it.get(from..)?.iter().position(has_keys));
+            Partition::new(u32::try_from(from + skipped.min()?).ok()?)
+        };
+        let mut next = first.partition().index();
+        while page.next.is_none()
+            && let Some(partition) = next_used(next)
+        {
+            let (start, end) = KeyHash::all_of(partition).into_inner();
+            self.store.scan(start.max(first)..=end, &mut |hash, record| {
+                let place = Cursor::of(hash);
+                let is_full = page.keys.len() >= limit || page.examined >= 4 * SCANNED_AT_ONCE;
+                if is_full && place != last {
+                    page.next = Some(place);
+                    return false;
+                }
+                let name = record.key();
+                if name.starts_with(prefix)
+                    && database.is_none_or(|only| split_database(name).0 == only)
+                    && record.key_type(now).is_some()
+                {
+                    page.keys.push(Key::of_record(record));
+                }
+                (page.examined, last) = (page.examined + 1, place);
+                true
+            });
+            next = partition.index() + 1;
+        }
+        page
+    }
+
+    /// Drops what [`Editor::forget`] does not keep, in small steps. Returns how many entries were dropped. Costs a scan of all keys.
+    pub fn forget(&self, horizon: Timestamp) -> u64 {
+        let mut dropped = 0;
+        for (_, record) in self.records(KeyHash::ALL).filter(|(_, it)| it.may_forget(horizon)) {
+            let (key, mut is_done) = (Key::of_record(&record), false);
+            // A snapshot would keep what is dropped.
+            drop(record);
+            while !is_done {
+                self.edit(&key, |editor| {
+                    let count;
+                    (count, is_done) = editor.forget(horizon);
+                    dropped += count;
+                });
+            }
+        }
+        dropped
+    }
+
+    /// Computes the digests of these partitions again from the entries, and repairs those that are wrong. Returns how many were.
+    /// Writes go on meanwhile. Costs a hash of each entry.
+    pub fn recount(&self, partitions: impl Iterator<Item = Partition>) -> u64 {
+        let _alone = self.recounting.lock();
+        let mut wrong = 0;
+        for partition in partitions {
+            let state = self.partition(partition);
+            let mut drift = {
+                let mut state = state.lock();
+                state.changed = Some(BTreeMap::new());
+                state.digests
+            };
+            let scanned: Vec<_> =
+                self.records(KeyHash::all_of(partition)).map(|(_, it)| it).collect();
+            let changed = state.lock().changed.take().unwrap_or_default();
+            let unchanged = scanned.iter().filter(|it| !changed.contains_key(&Key::of_record(it)));
+            for record in unchanged.chain(changed.values()) {
+                record.visit_fingerprints(KeyHash::of_bytes(record.key()), |hash, print| {
+                    drift
+                        .get_mut(hash.bucket().index() % PARTITION_BUCKETS)
+                        .into_iter()
+                        .for_each(|it| *it ^= print);
+                });
+            }
+            self.flip(&mut state.lock(), &drift);
+            wrong += drift.iter().filter(|drift| **drift != 0).count() as u64;
+        }
+        wrong
+    }
+
+    /// Makes the digest of a bucket wrong, for tests of the repair.
+    #[doc(hidden)]
+    pub fn damage(&self, bucket: Bucket, by: u64) {
+        let index = bucket.index() % PARTITION_BUCKETS;
+        let by = std::array::from_fn(|place| if place == index { by } else { 0 });
+        self.flip(&mut self.partition(bucket.hashes().start().partition()).lock(), &by);
+    }
+}

@@ -1,0 +1,395 @@
+//! `Cell`: an entry as a record keeps it, in few bytes.
+//!
+//! All numbers are [varints](crate::domain::varint), unless they have 8 bytes. One after the other:
+//!
+//! 1. flags
+//! 2. the name of the member with its length, if it is given as bytes
+//! 3. the timestamp, as its difference from that of a base version, which many cells share
+//! 4. the name, if it is a position in a list: its difference from the timestamp
+//! 5. the node, 8 bytes, unless it is that of the base
+//! 6. in a share: how long before the timestamp it was begun. Then its node, 8 bytes, unless that has written it
+//! 7. when it expires, 8 bytes, if it does
+//! 8. the value: a number, or bytes. They have their length before them only if another cell follows
+//!
+//! So an element of a list takes about 5 bytes beside its value. This form is only for memory, and may change at any time.
+
+use std::cmp::Ordering;
+use std::ops::Deref;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::domain::value::{FREED_FORM, content_hash};
+use crate::domain::varint::{self, Reader};
+use crate::domain::{Entry, KeyHash, NodeId, Score, ShareId, Timestamp, Value, ValueKind, Version};
+
+use super::list::{number_of, position};
+use super::work;
+
+/// The lowest flags are the [kind](ValueKind) of the value, or this.
+const KIND: u64 = 7;
+const TOMBSTONE: u8 = 1;
+
+/// How the name is given. The positions at the left end of a list are negative.
+const NAME: u64 = 3 << 3;
+const NAME_BYTES: u64 = 0;
+const NAME_NONE: u64 = 1 << 3;
+const NAME_RIGHT: u64 = 2 << 3;
+const NAME_LEFT: u64 = 3 << 3;
+
+const IS_SHARE: u64 = 1 << 5;
+const IS_NUMBER: u64 = 1 << 6;
+
+/// These flags are rare, and take a second byte.
+const IS_FREED: u64 = 1 << 7;
+const EXPIRES: u64 = 1 << 8;
+const HAS_NODE: u64 = 1 << 9;
+const HAS_SHARE_NODE: u64 = 1 << 10;
+const IS_FOLLOWED: u64 = 1 << 11;
+
+/// Differences and scores below this take fewer than 8 bytes.
+const SMALL: u64 = 1 << 48;
+
+/// Bytes from a record. Some are kept there as a number.
+#[derive(Debug, Clone, Copy)]
+pub enum Unpacked<'a> {
+    /// The record has them as they are.
+    Held(&'a [u8]),
+    /// They were computed.
+    Word([u8; 8]),
+}
+
+impl Deref for Unpacked<'_> {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Held(bytes) => bytes,
+            Self::Word(word) => word,
+        }
+    }
+}
+
+impl AsRef<[u8]> for Unpacked<'_> {
+    #[inline]
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}
+
+impl PartialEq for Unpacked<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl Eq for Unpacked<'_> {}
+
+impl Ord for Unpacked<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (**self).cmp(&**other)
+    }
+}
+
+impl PartialOrd for Unpacked<'_> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// An entry whose bytes are borrowed.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::domain) struct Cell<'a> {
+    pub(super) version: Version,
+    /// Which share of a counter it is, if it is one.
+    pub(super) share: Option<ShareId>,
+    /// The [form](Value::form) of the value, or [`TOMBSTONE`].
+    form: u8,
+    pub(super) until: Option<Timestamp>,
+    pub(super) bytes: Unpacked<'a>,
+}
+
+impl<'a> Cell<'a> {
+    /// For the items of an index, which are only names.
+    pub(super) const BLANK: Self = Self {
+        version: Version::new(Timestamp::ZERO, NodeId::new(0)),
+        share: None,
+        form: TOMBSTONE,
+        until: None,
+        bytes: Unpacked::Held(&[]),
+    };
+
+    #[inline]
+    pub(in crate::domain) fn of(entry: &'a Entry, share: Option<ShareId>) -> Self {
+        let cell = Self { version: entry.version, share, ..Self::BLANK };
+        let Some(value) = entry.value() else { return cell };
+        let bytes = Unpacked::Held(value.as_bytes());
+        Self { form: value.form(), until: value.until(), bytes, ..cell }
+    }
+
+    /// The entry, with a copy of the value.
+    pub(super) fn to_entry(self) -> Entry {
+        if self.is_tombstone() {
+            return Entry::tombstone(self.version);
+        }
+        Entry::live(self.version, self.to_value())
+    }
+
+    /// A copy of the value. Only for a cell that is not a tombstone.
+    pub(super) fn to_value(self) -> Value {
+        Value::build(self.form, &self.bytes, self.until)
+    }
+
+    pub(super) const fn is_tombstone(&self) -> bool {
+        self.form == TOMBSTONE
+    }
+
+    pub(super) const fn is_freed(&self) -> bool {
+        self.form & FREED_FORM != 0
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.is_freed() && self.bytes.is_empty()
+    }
+
+    pub(super) const fn has_value(&self) -> bool {
+        !self.is_tombstone() && !self.is_freed()
+    }
+
+    /// Only for a cell that is not a tombstone.
+    pub(super) const fn kind(&self) -> ValueKind {
+        ValueKind::of_form(self.form)
+    }
+
+    /// The eight bytes of a value of this kind.
+    #[inline]
+    pub(super) fn word(&self, kind: ValueKind) -> Option<[u8; 8]> {
+        self.bytes.first_chunk().copied().filter(|_| self.form == kind as u8)
+    }
+
+    #[inline]
+    pub(super) fn score(&self) -> Option<Score> {
+        Score::new(f64::from_le_bytes(self.word(ValueKind::Score)?))
+    }
+
+    /// See [`KeyedEntry::effective_time`](crate::domain::KeyedEntry::effective_time).
+    #[inline]
+    pub(super) fn effective_time(&self) -> Timestamp {
+        self.share.map_or(self.version.timestamp, |share| share.begun)
+    }
+
+    /// See [`Fingerprint`](crate::domain::Fingerprint). `key` is the hash of its key, or of its part.
+    pub(in crate::domain) fn fingerprint(&self, key: KeyHash) -> u64 {
+        let (kind, value) = match () {
+            () if self.is_tombstone() => (1, 0),
+            () if self.is_lost() => (3, 0),
+            () => (self.kind() as u8, content_hash(self.is_freed(), &self.bytes)),
+        };
+        let Version { timestamp, node } = self.version;
+        let mut input = [0_u8; 41];
+        let fields = [key.as_u64(), timestamp.as_nanos(), node.as_u64(), value];
+        for (slot, field) in input.chunks_exact_mut(8).zip(fields) {
+            slot.copy_from_slice(&field.to_le_bytes());
+        }
+        if let Some([place, expiry @ ..]) = input.last_chunk_mut::<9>() {
+            (*place, *expiry) = (kind, self.until.unwrap_or_default().as_nanos().to_le_bytes());
+        }
+        xxh3_64(input.get(..if self.until.is_some() { 41 } else { 33 }).unwrap_or_default())
+    }
+
+    /// The value as a number from which it can be restored exactly.
+    fn as_number(&self) -> Option<i64> {
+        if self.bytes.len() != 8 {
+            return None;
+        }
+        if let Some(sum) = self.word(ValueKind::Sum) {
+            return Some(i64::from_le_bytes(sum));
+        }
+        let word = self.word(ValueKind::Score)?;
+        #[expect(clippy::cast_possible_truncation, reason = "the result is checked")]
+        let whole = f64::from_le_bytes(word) as i64;
+        (whole.unsigned_abs() < SMALL && score_bytes(whole) == word).then_some(whole)
+    }
+
+    /// Appends the cell to `out`. Of the cells of a member, only the first one has the name.
+    pub(super) fn write(
+        &self,
+        name: Option<&[u8]>,
+        base: Version,
+        is_followed: bool,
+        out: &mut Vec<u8>,
+    ) {
+        let Version { timestamp, node } = self.version;
+        let place = name.filter(|name| name.len() == 8).map(number_of);
+        let offset = place
+            .map(|place| place.wrapping_abs().wrapping_sub(timestamp.as_nanos().cast_signed()));
+        let offset = offset.filter(|offset| offset.unsigned_abs() < SMALL);
+        let name_flags = match (name, offset) {
+            (None, _) => NAME_NONE,
+            (_, None) => NAME_BYTES,
+            _ if place >= Some(0) => NAME_RIGHT,
+            _ => NAME_LEFT,
+        };
+        let share_node = self.share.map(|share| share.node).filter(|other| *other != node);
+        let number = self.as_number();
+        let flag = |flag: u64, is_set: bool| if is_set { flag } else { 0 };
+        let flags = u64::from(self.form) & KIND
+            | name_flags
+            | flag(IS_SHARE, self.share.is_some())
+            | flag(IS_NUMBER, number.is_some())
+            | flag(IS_FREED, self.is_freed())
+            | flag(EXPIRES, self.until.is_some())
+            | flag(HAS_NODE, node != base.node)
+            | flag(HAS_SHARE_NODE, share_node.is_some())
+            | flag(IS_FOLLOWED, is_followed);
+        varint::push(out, flags);
+        if let Some(name) = name.filter(|_| offset.is_none()) {
+            varint::push_bytes(out, name);
+        }
+        varint::push_signed(out, timestamp.nanos_from(base.timestamp));
+        if let Some(offset) = offset {
+            varint::push_signed(out, offset);
+        }
+        if node != base.node {
+            out.extend_from_slice(&node.as_u64().to_le_bytes());
+        }
+        if let Some(share) = self.share {
+            varint::push_signed(out, timestamp.nanos_from(share.begun));
+        }
+        if let Some(node) = share_node {
+            out.extend_from_slice(&node.as_u64().to_le_bytes());
+        }
+        if let Some(until) = self.until {
+            out.extend_from_slice(&until.as_nanos().to_le_bytes());
+        }
+        match number {
+            Some(number) => varint::push_signed(out, number),
+            None if is_followed => varint::push_bytes(out, &self.bytes),
+            None => out.extend_from_slice(&self.bytes),
+        }
+    }
+
+    /// Reads only the name of the cell at the beginning of these bytes.
+    #[inline]
+    pub(super) fn read_name(bytes: &'a [u8], base: Version) -> Option<Unpacked<'a>> {
+        work::step();
+        let mut reader = Reader(bytes);
+        let flags = reader.number();
+        match flags & NAME {
+            NAME_BYTES => Some(Unpacked::Held(reader.bytes())),
+            NAME_NONE => None,
+            _ => {
+                let timestamp = moved(base.timestamp, reader.signed());
+                Some(read_position(flags, timestamp, &mut reader))
+            }
+        }
+    }
+
+    /// Reads the next cell and its name. After the last cell of a member, nothing is left to read.
+    #[inline]
+    pub(super) fn read(reader: &mut Reader<'a>, base: Version) -> (Option<Unpacked<'a>>, Self) {
+        work::step();
+        let flags = reader.number();
+        let has = |flag: u64| flags & flag != 0;
+        let mut name = (flags & NAME == NAME_BYTES).then(|| Unpacked::Held(reader.bytes()));
+        let timestamp = moved(base.timestamp, reader.signed());
+        if flags & NAME >= NAME_RIGHT {
+            name = Some(read_position(flags, timestamp, reader));
+        }
+        let node = if has(HAS_NODE) { NodeId::new(reader.word()) } else { base.node };
+        let share = has(IS_SHARE).then(|| {
+            let begun = moved(timestamp, reader.signed().wrapping_neg());
+            let node = if has(HAS_SHARE_NODE) { NodeId::new(reader.word()) } else { node };
+            ShareId { node, begun }
+        });
+        let until = has(EXPIRES).then(|| Timestamp::from_nanos(reader.word()));
+        let form = (flags & KIND).to_le_bytes()[0] | if has(IS_FREED) { FREED_FORM } else { 0 };
+        let bytes = match (has(IS_NUMBER), form == ValueKind::Sum as u8) {
+            (true, true) => Unpacked::Word(reader.signed().to_le_bytes()),
+            (true, false) => Unpacked::Word(score_bytes(reader.signed())),
+            _ if has(IS_FOLLOWED) => Unpacked::Held(reader.bytes()),
+            _ => Unpacked::Held(reader.rest()),
+        };
+        (name, Self { version: Version::new(timestamp, node), share, form, until, bytes })
+    }
+}
+
+/// Appends a base version to `out`, in [`VERSION_BYTES`].
+pub(super) fn write_version(version: Version, out: &mut Vec<u8>) {
+    out.extend_from_slice(&version.timestamp.as_nanos().to_le_bytes());
+    out.extend_from_slice(&version.node.as_u64().to_le_bytes());
+}
+
+pub(super) const VERSION_BYTES: usize = 16;
+
+#[inline]
+pub(super) fn read_version(reader: &mut Reader<'_>) -> Version {
+    Version::new(Timestamp::from_nanos(reader.word()), NodeId::new(reader.word()))
+}
+
+#[inline]
+fn read_position<'a>(flags: u64, timestamp: Timestamp, reader: &mut Reader<'_>) -> Unpacked<'a> {
+    let distance = moved(timestamp, reader.signed()).as_nanos().cast_signed();
+    let is_left = flags & NAME == NAME_LEFT;
+    Unpacked::Word(position(if is_left { distance.wrapping_neg() } else { distance }))
+}
+
+const fn moved(time: Timestamp, by_ns: i64) -> Timestamp {
+    Timestamp::from_nanos(time.as_nanos().wrapping_add_signed(by_ns))
+}
+
+#[expect(clippy::cast_precision_loss, reason = "only small numbers are kept this way")]
+const fn score_bytes(whole: i64) -> [u8; 8] {
+    (whole as f64).to_le_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_form_of_a_cell_is_read_as_it_was_written() {
+        let at = Timestamp::from_nanos;
+        let scores = [0.0, -3.0, 0.5, 1e300, f64::NEG_INFINITY, 9.223_372_036_854_776e18];
+        let mut values = scores.map(|score| Value::score(Score::new(score).unwrap())).to_vec();
+        values.extend([
+            Value::new(""),
+            Value::binary(&[0; 8]),
+            Value::nothing(),
+            Value::sum(i64::MIN),
+        ]);
+        values.extend([Value::element(b"e").expiring(at(7)), Value::lifetime(Some(at(u64::MAX)))]);
+        values.extend([Value::sum(1).freed(), Value::new("v").lost()]);
+        let positions = [0, 1, -1, 1_000, -1_000, i64::MAX, i64::MIN].map(position);
+        let names = positions.iter().map(|name| &name[..]).chain([&b""[..], b"member"]);
+        let names: Vec<_> = names.map(Some).chain([None]).collect();
+        let versions = [(0, 1), (999, 2), (1 << 63, 1), (u64::MAX, u64::MAX)];
+        let versions = versions.map(|(time, node)| Version::new(at(time), NodeId::new(node)));
+        let shares = versions.map(|it| Some(ShareId { node: it.node, begun: it.timestamp }));
+        for version in versions {
+            let live = values.iter().map(|value| Entry::live(version, value.clone()));
+            for entry in live.chain([Entry::tombstone(version)]) {
+                for (name, share) in names
+                    .iter()
+                    .flat_map(|name| [None, shares[1], shares[3]].map(|share| (*name, share)))
+                {
+                    for (base, is_followed) in versions.into_iter().zip([true, false, true, false])
+                    {
+                        let mut out = Vec::new();
+                        Cell::of(&entry, share).write(name, base, is_followed, &mut out);
+                        let mut reader = Reader(&out);
+                        let (read_name, cell) = Cell::read(&mut reader, base);
+                        assert_eq!(
+                            (read_name.as_deref(), cell.share, cell.to_entry()),
+                            (name, share, entry.clone())
+                        );
+                        assert_eq!(
+                            (Cell::read_name(&out, base), reader.rest()),
+                            (read_name, &[][..])
+                        );
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! `Collection`: the members of a key that live, in the order of their names.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use crate::domain::{KeyType, Score, Timestamp, Value};
+
+use super::block::{Cells, Item};
+use super::cell::{Cell, Unpacked};
+use super::counter;
+use super::parts::{Indexes, landmark};
+use super::tree::Tree;
+
+/// A scan returns a collection with at most so many members at once, as Redis does.
+const SCANNED_AT_ONCE: usize = 128;
+
+/// A snapshot of the members of a hash, a set, a sorted set or a list.
+///
+/// Its length costs O(1). A member by name or by rank costs O(log n), and the next one O(1).
+#[derive(Clone, Default)]
+pub struct Collection {
+    pub(super) members: Tree,
+    /// See [`Indexes`]. A small collection has neither.
+    pub(super) scores: Option<Tree>,
+    landmarks: Option<Tree>,
+}
+
+/// A member of a collection.
+#[derive(Clone)]
+pub struct Element<'a> {
+    name: Unpacked<'a>,
+    first: Cell<'a>,
+    shares: Cells<'a>,
+}
+
+impl Collection {
+    pub(super) fn new(members: Tree, indexes: Option<&Indexes>) -> Self {
+        let scores = indexes.map(|indexes| indexes.scores.clone());
+        Self { members, scores, landmarks: indexes.map(|indexes| indexes.landmarks.clone()) }
+    }
+
+    /// What a key with these members is. After a network partition, they can be of several kinds. Then the first one counts.
+    pub(super) fn key_type(&self) -> Option<KeyType> {
+        let (name, cell, _) = self.members.items(0..1).next()?.first();
+        Some(key_type_of(name, &cell))
+    }
+
+    /// No member has an earlier effective time, and no earlier life has a later one. `None` if there are no members.
+    pub(super) fn oldest(&self) -> Option<Timestamp> {
+        (!self.is_empty()).then(|| self.members.times().oldest)
+    }
+
+    pub(super) const fn checksum(&self) -> u64 {
+        self.members.totals().checksum
+    }
+
+    /// The number of members.
+    pub fn len(&self) -> usize {
+        self.members.len()
+    }
+
+    /// Whether there are none.
+    pub const fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    /// The member with this name.
+    pub fn get(&self, name: &[u8]) -> Option<Element<'_>> {
+        self.members.get(Some(name)).map(Element::of)
+    }
+
+    /// Whether it has a member with this name.
+    pub fn contains(&self, name: &[u8]) -> bool {
+        self.members.get(Some(name)).is_some()
+    }
+
+    /// The number of members with smaller names.
+    pub fn rank(&self, name: &[u8]) -> usize {
+        self.members.rank(Some(name))
+    }
+
+    /// The member with this rank.
+    pub fn at(&self, rank: usize) -> Option<Element<'_>> {
+        self.range(rank..rank.saturating_add(1)).next()
+    }
+
+    /// The members with these ranks, as far as there are any.
+    pub fn range(
+        &self,
+        ranks: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = Element<'_>> + ExactSizeIterator {
+        self.members.items(ranks).map(Element::of)
+    }
+
+    /// All members.
+    pub fn elements(&self) -> impl DoubleEndedIterator<Item = Element<'_>> + ExactSizeIterator {
+        self.range(0..usize::MAX)
+    }
+
+    /// The names of all members.
+    pub fn names(&self) -> impl ExactSizeIterator<Item = Unpacked<'_>> {
+        self.members.items(0..usize::MAX).map(|item| item.name().unwrap_or(Unpacked::Held(&[])))
+    }
+
+    /// The ranks of a page of a scan, which has at least `count` members unless it is the last one, and the next cursor. The first
+    /// and the last cursor are 0.
+    ///
+    /// A cursor is a hash of the member at which the scan goes on. So it means the same on every node, and a member that exists
+    /// during the whole scan is returned, whatever happens to others. Only every eighth member or so is such a *landmark*, which
+    /// keeps the index of them small. A landmark that was removed is still known while its tombstone is. After that, the scan begins
+    /// again. Redis, too, may return a member several times.
+    pub fn page(&self, cursor: u64, count: usize) -> (Range<usize>, u64) {
+        let first = self.landmark(cursor).map_or(0, |name| self.rank(name));
+        if self.len() <= SCANNED_AT_ONCE {
+            return (first..self.len(), 0);
+        }
+        let behind = first.saturating_add(count);
+        let next =
+            self.range(behind..usize::MAX).zip(behind..self.len()).find_map(|(member, rank)| {
+                let cursor = landmark(&member.name)?;
+                // Another member may have the same hash.
+                (self.landmark(cursor)? == &*member.name).then_some((first..rank, cursor))
+            });
+        next.unwrap_or((first..self.len(), 0))
+    }
+
+    /// The name that a cursor stands for.
+    fn landmark(&self, cursor: u64) -> Option<&[u8]> {
+        let (landmarks, cursor) =
+            (self.landmarks.as_ref().filter(|_| cursor > 0)?, cursor.to_be_bytes());
+        match landmarks.items(landmarks.rank(Some(&cursor))..usize::MAX).next()?.name()? {
+            Unpacked::Held(name) => name.strip_prefix(&cursor),
+            Unpacked::Word(word) => (word == cursor).then_some(&[]),
+        }
+    }
+}
+
+/// The type of a key whose first live part is this.
+pub(super) fn key_type_of(name: Option<Unpacked<'_>>, cell: &Cell<'_>) -> KeyType {
+    name.map_or(KeyType::Value, |_| KeyType::of_kind(cell.kind()))
+}
+
+impl<'a> Element<'a> {
+    #[inline]
+    fn of(item: Item<'a>) -> Self {
+        let (name, first, shares) = item.first();
+        Self { name: name.unwrap_or(Unpacked::Held(&[])), first, shares }
+    }
+
+    /// Its name. In a list, that is its position.
+    #[inline]
+    pub const fn name(&self) -> Unpacked<'a> {
+        self.name
+    }
+
+    /// The bytes of its value. A counter has its number as text.
+    #[inline]
+    pub fn value(&self) -> Cow<'a, [u8]> {
+        match self.first.bytes {
+            Unpacked::Held(bytes) if self.first.share.is_none() && self.shares.is_empty() => {
+                bytes.into()
+            }
+            _ => counter::value(&self.first, self.shares.clone()),
+        }
+    }
+
+    /// A copy of its value, of the kind that it was written as.
+    pub fn to_value(&self) -> Value {
+        counter::found(&self.first, self.shares.clone(), None).value
+    }
+
+    /// Its score, if it has one.
+    #[inline]
+    pub fn score(&self) -> Option<Score> {
+        self.first.score()
+    }
+}
+
+/// A range by its first and its last index. Negative ones count from the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct IndexRange(pub i64, pub i64);
+
+impl IndexRange {
+    /// The ranks that it selects among so many elements.
+    pub fn within(self, len: usize) -> Range<usize> {
+        let end = i64::try_from(len).unwrap_or(i64::MAX);
+        let rank = |index: i64| if index < 0 { end + index } else { index };
+        let clamped = |rank: i64| usize::try_from(rank.min(end)).unwrap_or(0);
+        let (from, to) = (clamped(rank(self.0)), clamped(rank(self.1).saturating_add(1)));
+        if from < to { from..to } else { 0..0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn indexes_select_what_they_do_in_redis() {
+        for ((start, stop, len), expected) in [
+            ((0, -1, 5), 0..5),
+            ((1, 2, 5), 1..3),
+            ((-2, -1, 5), 3..5),
+            ((-100, 100, 5), 0..5),
+            ((i64::MIN, i64::MAX, 5), 0..5),
+            ((0, -6, 5), 0..0),
+            ((5, 10, 5), 0..0),
+            ((3, 1, 5), 0..0),
+            ((0, -1, 0), 0..0),
+        ] {
+            assert_eq!(IndexRange(start, stop).within(len), expected, "{start} {stop} {len}");
+        }
+    }
+}

@@ -1,0 +1,567 @@
+//! The rules that change a [`Record`]: how entries merge, and what is freed and forgotten.
+//!
+//! A key has at least two registers. Its *own* entry is its value, or the removal of it. Its *lifetime* says when it expires (see
+//! `expiry`). The other registers are its *parts* (see [`Key`]): members, and shares of counters. Two rules decide what stays:
+//!
+//! 1. The larger [entry](Entry) of a register replaces the smaller one.
+//! 2. An own entry *covers* the lifetime and all parts whose effective time is not later. So a write or a removal of the key
+//!    replaces everything that the key held. The entry of a member covers the shares of that member in the same way.
+//!
+//! This is commutative, associative and idempotent. Stores, transactions and quorum reads all merge through this file.
+
+use std::cmp::Ordering;
+
+use crate::domain::{
+    Entry, Key, KeyHash, KeyState, KeyedEntry, LATE_NS, PARTITION_BUCKETS, Part, Timestamp, Version,
+};
+
+use super::block::{Item, Name};
+use super::cell::Cell;
+use super::expiry::Life;
+use super::parts::{Held, Ledger, Parts, Tier, flip};
+use super::record::{Record, State};
+use super::stats::StoreStats;
+use super::tree::Times;
+
+/// How many parts are freed or forgotten in one step. That takes about a millisecond.
+const STEP: usize = if cfg!(test) { 100 } else { 500 };
+
+const NEVER: Timestamp = Timestamp::from_nanos(u64::MAX);
+
+/// The result of a merge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Merged {
+    /// The entry is held now.
+    Applied {
+        /// The version that its register had before.
+        replaced: Option<Version>,
+        /// The life of the key before.
+        life_before: Life,
+    },
+    /// The same entry was already held.
+    Unchanged,
+    /// A larger entry is held and stays.
+    Superseded {
+        /// The version of the held entry.
+        by: Version,
+    },
+}
+
+/// A change of what a node holds of a key, other than an entry that arrives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyChange {
+    /// If the key has expired by now, it no longer counts. Nothing changes for readers or for the digest.
+    End {
+        /// The time.
+        now: Timestamp,
+    },
+    /// If the key expired at this time or before, its values are [freed](crate::domain::Value::freed). The digest stays the same.
+    /// This takes one step: repeat it until it changes nothing.
+    Free {
+        /// The time.
+        through: Timestamp,
+    },
+    /// Values that were freed although they live at this time are [lost](crate::domain::Value::lost).
+    Lose {
+        /// The time.
+        after: Timestamp,
+    },
+    /// The entry with exactly this version is removed, even if it is live.
+    Expunge(Version),
+    /// The entry with exactly this version gets an earlier timestamp. When the key expires moves by the same time.
+    Restamp(Version, Timestamp),
+}
+
+/// What an [edit](Record::edit) means for whoever keeps count of all records.
+#[derive(Default)]
+pub struct Effect {
+    pub(super) ledger: Ledger,
+    /// What the record held before.
+    pub before: StoreStats,
+    /// What it holds now.
+    pub after: StoreStats,
+    /// When it has to be [ended](KeyChange::End) or [freed](KeyChange::Free), if that is earlier than before.
+    pub due: Option<Timestamp>,
+}
+
+impl Effect {
+    /// How the digests of the buckets of the key's partition change, by XOR.
+    pub const fn digests(&self) -> &[u64; PARTITION_BUCKETS] {
+        &self.ledger.digests
+    }
+
+    /// Adds the effect of the next edit of the same record.
+    pub fn extend(&mut self, next: Self) {
+        self.ledger.digests.iter_mut().zip(next.ledger.digests).for_each(|(all, one)| *all ^= one);
+        self.ledger.garbage.extend(next.ledger.garbage);
+        self.after = next.after;
+        self.due = self.due.into_iter().chain(next.due).min();
+    }
+
+    /// The memory of members that were dropped together. It is freed with this value, which takes time if it is much.
+    pub fn garbage_bytes(&self) -> u64 {
+        self.ledger.garbage.iter().map(|tree| tree.totals().memory_bytes).sum()
+    }
+}
+
+/// A record while it is changed.
+pub struct Editor<'a> {
+    pub(super) key: KeyHash,
+    pub(super) state: &'a mut State,
+    pub(super) ledger: &'a mut Ledger,
+    pub(super) is_changed: bool,
+}
+
+/// Rule 1. `None` if the entry that arrives replaces the one that is held.
+fn refusal(held: Option<&Entry>, arriving: &Entry) -> Option<Merged> {
+    let held = held?;
+    match held.cmp(arriving) {
+        Ordering::Less => None,
+        Ordering::Equal => Some(Merged::Unchanged),
+        Ordering::Greater => Some(Merged::Superseded { by: held.version }),
+    }
+}
+
+/// Rule 2.
+fn covers(covering: Version, effective: Timestamp) -> bool {
+    effective <= covering.timestamp
+}
+
+impl Editor<'_> {
+    /// Merges an entry of this key in.
+    ///
+    /// If a value was freed before its key was extended, it is lost now. Some node has it, since the extension was made there. It
+    /// sends the value next, or when the two compare their data.
+    pub fn merge(&mut self, write: &KeyedEntry) -> Merged {
+        let KeyedEntry { key, entry } = write;
+        let statement = self.state.lifetime.as_ref().or(self.state.own.as_ref());
+        let is_replaced = |held: &Entry| held.until().is_some() && held.version < entry.version;
+        let extends = !key.is_part()
+            && (entry.part() == Part::Lifetime
+                || statement.is_some_and(is_replaced) && !entry.is_freed());
+        let merged = self.join(key, entry);
+        if extends && matches!(merged, Merged::Applied { .. }) {
+            // Without a clock, only an earlier life is known to be over.
+            self.lose(Timestamp::ZERO);
+        }
+        merged
+    }
+
+    /// Merges an entry from the log of this node. `horizon` is the latest one that was logged before it.
+    ///
+    /// A log still has what the node has [forgotten](Self::forget). A lifetime from a node that was away must not bring that back.
+    pub fn replay(&mut self, write: &KeyedEntry, horizon: Timestamp) -> Merged {
+        let is_lifetime = !write.key.is_part() && write.entry.part() == Part::Lifetime;
+        if is_lifetime
+            && refusal(self.state.lifetime.as_ref(), &write.entry).is_none()
+            && self.forgettable(horizon).end > Timestamp::ZERO
+        {
+            while !self.forget(horizon).1 {}
+        }
+        self.merge(write)
+    }
+
+    /// Applies the two rules.
+    fn join(&mut self, key: &Key, entry: &Entry) -> Merged {
+        let life_before = self.state.life();
+        let replaced = match entry.part() {
+            _ if key.is_part() => self.join_part(key, entry, life_before),
+            Part::Own => self.join_own(entry),
+            Part::Lifetime => self.join_lifetime(entry),
+        };
+        replaced
+            .map_or_else(|refusal| refusal, |replaced| Merged::Applied { replaced, life_before })
+    }
+
+    fn join_own(&mut self, entry: &Entry) -> Result<Option<Version>, Merged> {
+        refusal(self.state.own.as_ref(), entry).map_or(Ok(()), Err)?;
+        let replaced = self.set_head(Part::Own, Some(entry.clone()));
+        if self
+            .state
+            .lifetime
+            .as_ref()
+            .is_some_and(|it| covers(entry.version, it.version.timestamp))
+        {
+            self.set_head(Part::Lifetime, None);
+        }
+        self.cover_parts(entry.version);
+        self.restate();
+        Ok(replaced)
+    }
+
+    fn join_lifetime(&mut self, entry: &Entry) -> Result<Option<Version>, Merged> {
+        refusal(self.state.lifetime.as_ref(), entry).map_or(Ok(()), Err)?;
+        let own = self.state.own.as_ref().map(|own| own.version);
+        if let Some(by) = own.filter(|own| covers(*own, entry.version.timestamp)) {
+            return Err(Merged::Superseded { by });
+        }
+        let replaced = self.set_head(Part::Lifetime, Some(entry.clone()));
+        self.restate();
+        Ok(replaced)
+    }
+
+    fn join_part(
+        &mut self,
+        key: &Key,
+        entry: &Entry,
+        life: Life,
+    ) -> Result<Option<Version>, Merged> {
+        let (name, cell) = (key.member(), Cell::of(entry, key.share()));
+        let (mut held, mut covered) = (None, Vec::new());
+        let mut covering = self.state.own.as_ref().map(|own| own.version);
+        if let Some(parts) = &self.state.parts {
+            for tier in Tier::ALL {
+                for other in parts[tier].get(name).iter().flat_map(Item::cells) {
+                    if other.share == cell.share {
+                        held = Some((tier, other.to_entry()));
+                    } else if other.share.is_none() {
+                        covering = covering.max(Some(other.version));
+                    } else if cell.share.is_none() && covers(cell.version, other.effective_time()) {
+                        covered.push((tier, other.share, other.to_entry()));
+                    }
+                }
+                // What is held is not covered, and only covers shares. Those of earlier lives may be many.
+                if held.is_some() && (cell.share.is_some() || !parts.has_shares()) {
+                    break;
+                }
+            }
+        }
+        refusal(held.as_ref().map(|(_, entry)| entry), entry).map_or(Ok(()), Err)?;
+        if let Some(by) = covering.filter(|by| covers(*by, cell.effective_time())) {
+            return Err(Merged::Superseded { by });
+        }
+        for (tier, share, entry) in &covered {
+            self.set_part(name, Some((*tier, &Cell::of(entry, *share))), None);
+        }
+        let old = held.as_ref().map(|(tier, entry)| (*tier, Cell::of(entry, cell.share)));
+        let newest = self.parts()[Tier::Live].times().newest.max(cell.effective_time());
+        let start = self.known_start(life, newest);
+        let tier = match () {
+            () if cell.is_tombstone() => Tier::Removed,
+            () if cell.is_lost() => Tier::Lost,
+            () if cell.is_freed() => Tier::Freed,
+            () if cell.effective_time() < start => Tier::Ended,
+            () => Tier::Live,
+        };
+        match &old {
+            // It goes first, since the parts of the life before move next.
+            Some((from, old)) if self.parts()[Tier::Live].times().oldest < start => {
+                self.set_part(name, Some((*from, old)), None);
+                self.end_before(start);
+                self.set_part(name, None, Some((tier, &cell)));
+            }
+            old => {
+                self.end_before(start);
+                self.set_part(
+                    name,
+                    old.as_ref().map(|(from, old)| (*from, old)),
+                    Some((tier, &cell)),
+                );
+            }
+        }
+        Ok(old.map(|(_, old)| old.version))
+    }
+
+    /// Drops the parts that an own entry covers. The cost depends only on those that stay, which are rarely any.
+    fn cover_parts(&mut self, own: Version) {
+        let Some(parts) = self.state.parts.as_mut().filter(|it| covers(own, it.times().oldest))
+        else {
+            return;
+        };
+        let (mut left, mut all) = (Vec::new(), usize::MAX);
+        for tier in Tier::ALL {
+            let may_stay = |times: Times| !covers(own, times.newest);
+            left.extend(
+                parts.search(tier, may_stay, &mut all, |cell| !covers(own, cell.effective_time())),
+            );
+        }
+        parts.clear(self.key, self.ledger);
+        for held in left {
+            self.set_part(held.name.as_deref(), None, Some((held.tier, &held.cell())));
+        }
+    }
+
+    /// Changes the record. `key` is the key itself, or the part that the change is about. Returns whether there was anything to
+    /// change.
+    pub fn change(&mut self, key: &Key, change: &KeyChange) -> bool {
+        match *change {
+            KeyChange::End { now } => self.end(now),
+            KeyChange::Free { through } => self.free(through),
+            KeyChange::Lose { after } => {
+                // The clock may have been ahead.
+                if self.state.has_expired && self.state.life().until > Some(after) {
+                    self.restate();
+                }
+                self.lose(after)
+            }
+            KeyChange::Expunge(version) => self.expunge(key, version).is_some(),
+            KeyChange::Restamp(version, timestamp) => {
+                let wrong = self.expunge(key, version);
+                wrong.map(|wrong| self.join(key, &wrong.restamped(timestamp))).is_some()
+            }
+        }
+    }
+
+    fn end(&mut self, now: Timestamp) -> bool {
+        let life = self.state.life();
+        if life.until.is_none_or(|until| now < until) {
+            return false;
+        }
+        self.is_changed = true;
+        self.end_before(life.start(now));
+        !std::mem::replace(&mut self.state.has_expired, true)
+    }
+
+    fn free(&mut self, through: Timestamp) -> bool {
+        self.end(through);
+        let life = self.state.life();
+        let is_over =
+            |own: &&Entry| !own.is_freed() && !life.includes_own(own.version.timestamp, || through);
+        let own = self.state.own.as_ref().filter(is_over);
+        let freed = own.and_then(|own| Some(Entry::live(own.version, own.value()?.freed())));
+        let is_own_freed =
+            freed.is_some_and(|freed| self.set_head(Part::Own, Some(freed)).is_some());
+        let (start, mut budget) = (life.start(through), STEP);
+        let is_over = |cell: &Cell<'_>| cell.effective_time() < start;
+        for held in self.search(Tier::Ended, |times| times.oldest < start, &mut budget, is_over) {
+            let freed =
+                held.entry.value().map(|value| Entry::live(held.entry.version, value.freed()));
+            self.set_held(&held, freed.as_ref().map(|freed| (Tier::Freed, freed)));
+        }
+        is_own_freed || budget < STEP
+    }
+
+    fn lose(&mut self, after: Timestamp) -> bool {
+        let life = self.state.life();
+        let lost = |entry: &Entry| Some(Entry::live(entry.version, entry.value()?.lost()));
+        let is_lost = |own: &&Entry| {
+            let is_freed = own.value().is_some_and(|value| value.is_freed() && !value.is_lost());
+            is_freed && life.includes_own(own.version.timestamp, || after)
+        };
+        let own = self.state.own.as_ref().filter(is_lost).and_then(lost);
+        let is_own_lost = own.is_some_and(|own| self.set_head(Part::Own, Some(own)).is_some());
+        let (start, mut all) = (life.start(after), usize::MAX);
+        let is_alive = |cell: &Cell<'_>| cell.effective_time() >= start;
+        let found = self.search(Tier::Freed, |times| times.newest >= start, &mut all, is_alive);
+        for held in &found {
+            self.set_held(held, lost(&held.entry).as_ref().map(|lost| (Tier::Lost, lost)));
+        }
+        is_own_lost || !found.is_empty()
+    }
+
+    /// Takes out the entry with this version.
+    fn expunge(&mut self, key: &Key, version: Version) -> Option<Entry> {
+        if !key.is_part() {
+            let mut taken = None;
+            for part in [Part::Own, Part::Lifetime] {
+                if let Some(entry) = self.state.head(part).take_if(|it| it.version == version) {
+                    *self.state.head(part) = Some(entry.clone());
+                    self.set_head(part, None);
+                    self.restate();
+                    taken = Some(entry);
+                }
+            }
+            return taken;
+        }
+        let found = self.state.parts.as_ref()?.find(key.member(), key.share());
+        let (tier, entry) = found
+            .filter(|(_, it)| it.version == version)
+            .map(|(tier, it)| (tier, it.to_entry()))?;
+        self.set_part(key.member(), Some((tier, &Cell::of(&entry, key.share()))), None);
+        // It may be from a clock that was ahead.
+        if self.parts()[tier].times().newest == version.timestamp {
+            self.parts().narrow(tier, |times| times.newest >= version.timestamp);
+        }
+        Some(entry)
+    }
+
+    /// Drops what may be forgotten up to a horizon (see [`Evidence`](crate::domain::Evidence)): tombstones, what has expired,
+    /// and a lifetime that changes nothing. This depends only on the entries, so all members forget the same.
+    ///
+    /// This takes one step. Returns how many entries were dropped, and whether that was all.
+    pub fn forget(&mut self, horizon: Timestamp) -> (u64, bool) {
+        let forgettable = self.forgettable(horizon);
+        let (mut dropped, mut budget) = (0, STEP);
+        for tier in Tier::ALL {
+            let may_match = |times: Times| forgettable.may_include(tier, times);
+            let goes = |cell: &Cell<'_>| forgettable.includes_part(cell);
+            for held in self.search(tier, may_match, &mut budget, goes) {
+                self.set_held(&held, None);
+                dropped += 1;
+            }
+        }
+        // Until all parts are gone, the entries of the key say that they are dead.
+        if budget == 0 {
+            return (dropped, false);
+        }
+        if dropped > 0 {
+            for tier in Tier::ALL {
+                self.parts().narrow(tier, |times| forgettable.may_include(tier, times));
+            }
+        }
+        let own = self.state.own.as_ref().map(|own| Cell::of(own, None));
+        let (own_goes, lifetime_goes) = forgettable.includes_head(own.as_ref());
+        for (part, goes) in [(Part::Own, own_goes), (Part::Lifetime, lifetime_goes)] {
+            if goes {
+                self.set_head(part, None);
+                self.restate();
+                dropped += 1;
+            }
+        }
+        (dropped, true)
+    }
+
+    fn forgettable(&self, horizon: Timestamp) -> Forgettable {
+        Forgettable::at(
+            horizon,
+            self.state.life(),
+            self.state.lifetime.as_ref().map(|it| it.version),
+        )
+    }
+
+    /// The start of the present life, as far as it is known without a clock. If a part was written after the end of the key,
+    /// somebody has seen that end. This only decides where parts are kept. Readers check it against their clocks.
+    fn known_start(&self, life: Life, newest: Timestamp) -> Timestamp {
+        life.start(if self.state.has_expired { NEVER } else { newest })
+    }
+
+    /// Puts the parts where they belong, after another statement about the life of the key has taken effect.
+    fn restate(&mut self) {
+        (self.state.has_expired, self.is_changed) = (false, true);
+        let life = self.state.life();
+        if let Some(parts) = &mut self.state.parts {
+            parts.live_from(life.start(parts[Tier::Live].times().newest), self.ledger);
+        }
+    }
+
+    fn end_before(&mut self, start: Timestamp) {
+        if let Some(parts) = &mut self.state.parts {
+            parts.end_before(start, self.ledger);
+        }
+    }
+
+    fn parts(&mut self) -> &mut Parts {
+        self.state.parts.get_or_insert_default()
+    }
+
+    fn search(
+        &mut self,
+        tier: Tier,
+        may_match: impl Fn(Times) -> bool,
+        budget: &mut usize,
+        is_wanted: impl Fn(&Cell<'_>) -> bool,
+    ) -> Vec<Held> {
+        let parts = self.state.parts.as_mut();
+        parts.map(|parts| parts.search(tier, may_match, budget, is_wanted)).unwrap_or_default()
+    }
+
+    /// Replaces the own entry or the lifetime. Returns the version before.
+    fn set_head(&mut self, part: Part, entry: Option<Entry>) -> Option<Version> {
+        let print =
+            |entry: Option<&Entry>| entry.map_or(0, |it| Cell::of(it, None).fingerprint(self.key));
+        let after = print(entry.as_ref());
+        let known =
+            if part == Part::Own { self.state.own_fingerprint.replace(after) } else { None };
+        let old = std::mem::replace(self.state.head(part), entry);
+        flip(
+            &mut self.ledger.digests,
+            self.key,
+            known.unwrap_or_else(|| print(old.as_ref())) ^ after,
+        );
+        self.is_changed = true;
+        old.map(|old| old.version)
+    }
+
+    fn set_part(
+        &mut self,
+        name: Name<'_>,
+        old: Option<(Tier, &Cell<'_>)>,
+        new: Option<(Tier, &Cell<'_>)>,
+    ) {
+        self.state.parts.get_or_insert_default().replace((self.key, name), old, new, self.ledger);
+        self.is_changed = true;
+    }
+
+    fn set_held(&mut self, held: &Held, new: Option<(Tier, &Entry)>) {
+        let new = new.map(|(tier, entry)| (tier, Cell::of(entry, held.share)));
+        let new = new.as_ref().map(|(tier, cell)| (*tier, cell));
+        self.set_part(held.name.as_deref(), Some((held.tier, &held.cell())), new);
+    }
+}
+
+/// What may be forgotten of a key at a horizon.
+pub(super) struct Forgettable {
+    horizon: Timestamp,
+    life: Life,
+    /// Whether all members have the statement about the life of the key.
+    is_known: bool,
+    has_ended: bool,
+    /// Parts before this time belong to lives that are over for good.
+    end: Timestamp,
+}
+
+impl Forgettable {
+    pub(super) fn at(horizon: Timestamp, life: Life, lifetime: Option<Version>) -> Self {
+        let is_known = lifetime.is_none_or(|lifetime| lifetime.timestamp <= horizon);
+        // An extension has a timestamp before the end of the key, or hardly after it. So there is none that other members do not
+        // know.
+        let ended = life.until.filter(|until| is_known && until.plus_nanos(LATE_NS) <= horizon);
+        let end = ended.max(life.after.filter(|_| is_known)).unwrap_or_default();
+        Self { horizon, life, is_known, has_ended: ended.is_some(), end }
+    }
+
+    pub(super) fn may_include(&self, tier: Tier, times: Times) -> bool {
+        times.oldest < self.end || (tier == Tier::Removed && times.oldest <= self.horizon)
+    }
+
+    fn includes_part(&self, cell: &Cell<'_>) -> bool {
+        cell.effective_time() < self.end
+            || (cell.is_tombstone() && cell.version.timestamp <= self.horizon)
+    }
+
+    /// Whether the own entry goes, and whether the lifetime does, once the parts are gone.
+    pub(super) fn includes_head(&self, own: Option<&Cell<'_>>) -> (bool, bool) {
+        let Life { after, until, has_lifetime } = self.life;
+        let is_earlier = |own: &Cell<'_>| after.is_some_and(|after| own.version.timestamp < after);
+        // A lost value stays, so that this node accepts it again.
+        let own_goes = own.is_some_and(|own| {
+            let is_over =
+                own.is_tombstone() || self.has_ended || (self.is_known && is_earlier(own));
+            own.version.timestamp <= self.horizon && is_over
+        });
+        let states_end = |own: &Cell<'_>| own.until.is_some() || until.is_some() || is_earlier(own);
+        // Also if the key is empty. A replay could not tell whether later members came before or after the horizon.
+        let is_running = until.is_some() && !self.has_ended;
+        let matters = is_running || own.filter(|_| !own_goes).is_some_and(states_end);
+        (own_goes, has_lifetime && self.is_known && !matters)
+    }
+}
+
+impl KeyState {
+    /// What a node holds that has both.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        // Behind that member, one of the two may lack something.
+        let through = self.through.iter().chain(&other.through).min().cloned();
+        let mut merged = if other.is_empty() || self == other {
+            self
+        } else if self.is_empty() {
+            other
+        } else {
+            let part = self.parts.keys().chain(other.parts.keys()).next();
+            let key = part.map(Key::whole).unwrap_or_default();
+            let mut record = Record::new(key.as_bytes());
+            record.edit(KeyHash::of(&key), |editor| {
+                for KeyedEntry { key, entry } in self.into_keyed(&key).chain(other.into_keyed(&key))
+                {
+                    editor.join(&key, &entry);
+                }
+            });
+            record.to_state()
+        };
+        if let Some(through) = &through {
+            merged.parts.retain(|key, _| key.member() <= through.member());
+        }
+        Self { through, ..merged }
+    }
+}

@@ -1,0 +1,322 @@
+//! `Parts`: the members and shares of a key, with or without a value.
+//!
+//! They are kept in five [trees](Tree), by [`Tier`]. Each is in exactly one. Readers only look at the live ones, so what was
+//! removed costs them nothing. This module keeps the trees, the indexes and the digests in step. It decides nothing: `merge`
+//! does.
+
+use std::ops::{Index, IndexMut};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::domain::{Entry, KeyHash, PARTITION_BUCKETS, ShareId, Timestamp, ValueKind};
+
+use super::block::Name;
+use super::cell::Cell;
+use super::sorted_set::index_name;
+use super::tree::{Times, Tree};
+
+/// One in so many members is a landmark.
+const LANDMARK_EVERY: u64 = 8;
+
+/// Where a part is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tier {
+    /// It has a value.
+    Live,
+    /// It still has its value, but belongs to a life that is known to be over.
+    Ended,
+    /// It is a tombstone.
+    Removed,
+    /// Its value was [freed](crate::domain::Value::freed).
+    Freed,
+    /// Its value is [lost](crate::domain::Value::lost).
+    Lost,
+}
+
+impl Tier {
+    pub(super) const ALL: [Self; 5] =
+        [Self::Live, Self::Ended, Self::Removed, Self::Freed, Self::Lost];
+}
+
+/// A digest, or a change of it, for each bucket of a partition.
+pub(super) type Digests = [u64; PARTITION_BUCKETS];
+
+#[derive(Clone, Default)]
+pub(super) struct Parts {
+    tiers: [Tree; Tier::ALL.len()],
+    /// A record that is packed has none. What they would tell is computed from its few cells.
+    pub(super) indexes: Option<Box<Indexes>>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Indexes {
+    /// The live members that have a score, by [score and name](index_name).
+    pub(super) scores: Tree,
+    /// Some members by their [cursor](landmark) and name. They stay as long as any tier has them.
+    pub(super) landmarks: Tree,
+    digests: Digests,
+}
+
+/// A copy of a part, and where it is.
+pub(super) struct Held {
+    pub(super) tier: Tier,
+    pub(super) name: Option<Vec<u8>>,
+    pub(super) share: Option<ShareId>,
+    pub(super) entry: Entry,
+}
+
+impl Held {
+    pub(super) fn cell(&self) -> Cell<'_> {
+        Cell::of(&self.entry, self.share)
+    }
+}
+
+/// What an edit of the parts has to report.
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// How the digests of the buckets change.
+    pub(super) digests: Digests,
+    /// Trees that are no longer needed. They may be large.
+    pub(super) garbage: Vec<Tree>,
+}
+
+impl Index<Tier> for Parts {
+    type Output = Tree;
+
+    #[expect(clippy::indexing_slicing, reason = "there is a tree for each tier")]
+    fn index(&self, tier: Tier) -> &Tree {
+        &self.tiers[tier as usize]
+    }
+}
+
+impl IndexMut<Tier> for Parts {
+    #[expect(clippy::indexing_slicing, reason = "there is a tree for each tier")]
+    fn index_mut(&mut self, tier: Tier) -> &mut Tree {
+        &mut self.tiers[tier as usize]
+    }
+}
+
+impl Parts {
+    pub(super) fn is_empty(&self) -> bool {
+        self.tiers.iter().all(Tree::is_empty)
+    }
+
+    pub(super) fn has_shares(&self) -> bool {
+        self.tiers.iter().any(|tree| tree.totals().shares > 0)
+    }
+
+    pub(super) fn times(&self) -> Times {
+        self.tiers.iter().fold(Times::NONE, |times, tree| times.and(tree.times()))
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let indexes = self.indexes.iter().flat_map(|it| [&it.scores, &it.landmarks]);
+        let trees: u64 =
+            self.tiers.iter().chain(indexes).map(|tree| tree.totals().memory_bytes).sum();
+        trees + (size_of::<Self>() + size_of::<Indexes>()) as u64
+    }
+
+    /// The entry or a share of a member.
+    pub(super) fn find(&self, name: Name<'_>, share: Option<ShareId>) -> Option<(Tier, Cell<'_>)> {
+        Tier::ALL.into_iter().find_map(|tier| Some((tier, self[tier].get(name)?.cell(share)?)))
+    }
+
+    /// Shows every cell to `visit`, in no particular order.
+    pub(super) fn visit(&self, mut visit: impl FnMut(Tier, Name<'_>, Cell<'_>)) {
+        for tier in Tier::ALL {
+            for item in self[tier].items(0..usize::MAX) {
+                let (name, first, others) = item.first();
+                std::iter::once(first)
+                    .chain(others)
+                    .for_each(|cell| visit(tier, name.as_deref(), cell));
+            }
+        }
+    }
+
+    /// Copies of the cells of a tier that are wanted. See [`Tree::search`].
+    pub(super) fn search(
+        &mut self,
+        tier: Tier,
+        may_match: impl Fn(Times) -> bool,
+        budget: &mut usize,
+        is_wanted: impl Fn(&Cell<'_>) -> bool,
+    ) -> Vec<Held> {
+        let mut found = Vec::new();
+        self[tier].search(&may_match, budget, &mut |name, cell| {
+            let is_wanted = is_wanted(&cell);
+            if is_wanted {
+                let (name, share) = (name.map(<[u8]>::to_vec), cell.share);
+                found.push(Held { tier, name, share, entry: cell.to_entry() });
+            }
+            is_wanted
+        });
+        found
+    }
+
+    /// Replaces the entry or a share of a member. `old` and `new` are the cells before and after, each with its tier.
+    pub(super) fn replace(
+        &mut self,
+        (key, name): (KeyHash, Name<'_>),
+        old: Option<(Tier, &Cell<'_>)>,
+        new: Option<(Tier, &Cell<'_>)>,
+        ledger: &mut Ledger,
+    ) {
+        let Some(share) = new.or(old).map(|(_, cell)| cell.share) else { return };
+        if let Some((tier, _)) = old.filter(|(tier, _)| Some(*tier) != new.map(|(tier, _)| tier)) {
+            self[tier].set(name, share, None);
+        }
+        if let Some((tier, cell)) = new {
+            self[tier].set(name, share, Some(cell));
+        }
+        let part = key.of_part(name, share);
+        let change = old.iter().chain(&new).fold(0, |all, (_, cell)| all ^ cell.fingerprint(part));
+        flip(&mut ledger.digests, part, change);
+        let Some(indexes) = &mut self.indexes else { return };
+        flip(&mut indexes.digests, part, change);
+        let Some(name) = name else { return };
+        let is_gone = || self.tiers.iter().all(|tree| tree.get(Some(name)).is_none());
+        indexes.replace(name, old, new, is_gone);
+    }
+
+    /// Drops all parts, in O(1).
+    pub(super) fn clear(&mut self, key: KeyHash, ledger: &mut Ledger) {
+        let digests =
+            self.indexes.as_ref().map_or_else(|| self.count_digests(key), |it| it.digests);
+        ledger.digests.iter_mut().zip(digests).for_each(|(all, one)| *all ^= one);
+        let Self { tiers, indexes } = std::mem::take(self);
+        let indexes = indexes.into_iter().flat_map(|it| [it.scores, it.landmarks]);
+        ledger
+            .garbage
+            .extend(tiers.into_iter().chain(indexes).filter(|it| it.as_block().is_none()));
+    }
+
+    /// The digests of all parts. Costs a hash of each.
+    pub(super) fn count_digests(&self, key: KeyHash) -> Digests {
+        let mut digests = Digests::default();
+        self.visit(|_, name, cell| {
+            let part = key.of_part(name, cell.share);
+            flip(&mut digests, part, cell.fingerprint(part));
+        });
+        digests
+    }
+
+    /// Builds the indexes, unless there are some.
+    pub(super) fn index(&mut self, key: KeyHash) {
+        if self.indexes.is_some() {
+            return;
+        }
+        let mut indexes = Indexes { digests: self.count_digests(key), ..Indexes::default() };
+        self.visit(|tier, name, cell| {
+            if let Some(name) = name {
+                indexes.replace(name, None, Some((tier, &cell)), || false);
+            }
+        });
+        self.indexes = Some(Box::new(indexes));
+    }
+
+    /// Moves the live parts with an earlier effective time to [`Tier::Ended`]. If that is all of them, as it is when a key
+    /// expires, they move together.
+    pub(super) fn end_before(&mut self, start: Timestamp, ledger: &mut Ledger) {
+        let live = self[Tier::Live].times();
+        if live.oldest >= start {
+            return;
+        }
+        if live.newest >= start || self[Tier::Live].len() < self[Tier::Ended].len() {
+            return self.shift(
+                Tier::Live,
+                Tier::Ended,
+                |it| it.oldest < start,
+                |time| time < start,
+            );
+        }
+        ledger.garbage.extend(self.indexes.as_mut().map(|it| std::mem::take(&mut it.scores)));
+        let live = std::mem::take(&mut self[Tier::Live]);
+        let earlier = std::mem::replace(&mut self[Tier::Ended], live);
+        for item in earlier.items(0..usize::MAX) {
+            let name = item.name();
+            item.cells()
+                .for_each(|cell| self[Tier::Ended].set(name.as_deref(), cell.share, Some(&cell)));
+        }
+    }
+
+    /// Makes exactly those parts live that have a value and this effective time or a later one.
+    pub(super) fn live_from(&mut self, start: Timestamp, ledger: &mut Ledger) {
+        self.end_before(start, ledger);
+        self.shift(Tier::Ended, Tier::Live, |it| it.newest >= start, |time| time >= start);
+    }
+
+    /// Moves the parts with certain effective times to another tier. The digests stay the same.
+    fn shift(
+        &mut self,
+        from: Tier,
+        to: Tier,
+        may_match: impl Fn(Times) -> bool,
+        moves: impl Fn(Timestamp) -> bool,
+    ) {
+        let mut all = usize::MAX;
+        let found = self.search(from, &may_match, &mut all, |cell| moves(cell.effective_time()));
+        for held in &found {
+            let (name, cell) = (held.name.as_deref(), held.cell());
+            self[from].set(name, held.share, None);
+            self[to].set(name, held.share, Some(&cell));
+            if let (Some(indexes), Some(name)) = (&mut self.indexes, name) {
+                indexes.replace(name, Some((from, &cell)), Some((to, &cell)), || false);
+            }
+        }
+        if !found.is_empty() {
+            self.narrow(from, may_match);
+        }
+    }
+
+    /// Makes the times of a tier exact, as far as they `may_match`.
+    pub(super) fn narrow(&mut self, tier: Tier, may_match: impl Fn(Times) -> bool) {
+        let mut all = usize::MAX;
+        self.search(tier, may_match, &mut all, |_| false);
+    }
+}
+
+impl Indexes {
+    /// See [`Parts::replace`]. `is_gone` says whether no tier has the name any more.
+    fn replace(
+        &mut self,
+        name: &[u8],
+        old: Option<(Tier, &Cell<'_>)>,
+        new: Option<(Tier, &Cell<'_>)>,
+        is_gone: impl FnOnce() -> bool,
+    ) {
+        let score = |(tier, cell): (Tier, &Cell<'_>)| {
+            cell.score().filter(|_| tier == Tier::Live && cell.share.is_none())
+        };
+        let (old_score, new_score) = (old.and_then(score), new.and_then(score));
+        for (score, cell) in [(old_score, None), (new_score, Some(&Cell::BLANK))] {
+            if let Some(score) = score.filter(|_| old_score != new_score) {
+                self.scores.set(Some(&index_name(score, name)), None, cell);
+            }
+        }
+        // Lists are not scanned.
+        let is_scanned =
+            |(_, cell): (Tier, &Cell<'_>)| cell.has_value() && cell.kind() != ValueKind::Element;
+        let comes = new.is_some_and(is_scanned) && !old.is_some_and(is_scanned);
+        let may_go = new.is_none() && !self.landmarks.is_empty();
+        if (comes || may_go)
+            && let Some(cursor) = landmark(name)
+            && (comes || is_gone())
+        {
+            let name = [&cursor.to_be_bytes(), name].concat();
+            self.landmarks.set(Some(&name), None, comes.then_some(&Cell::BLANK));
+        }
+    }
+}
+
+/// The cursor of a scan that goes on at this member, if it is a landmark. It is not 0 and has at most 48 bits, so that
+/// clients which handle numbers as floating point keep it exactly.
+pub(super) fn landmark(name: &[u8]) -> Option<u64> {
+    let hash = xxh3_64(name);
+    hash.is_multiple_of(LANDMARK_EVERY).then_some((hash >> 16).max(1))
+}
+
+pub(super) fn flip(digests: &mut Digests, hash: KeyHash, by: u64) {
+    if let Some(digest) = digests.get_mut(hash.bucket().index() % PARTITION_BUCKETS) {
+        *digest ^= by;
+    }
+}

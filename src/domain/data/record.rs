@@ -1,0 +1,668 @@
+//! `Record`: all that a node holds of one key, and what readers find in it.
+//!
+//! A small record is *packed* into one allocation: a byte that says which sections there are, the key with its length, and the
+//! sections. These are the own entry, the lifetime, and one [block](Block) for each tier of the parts. Each but the last has its
+//! length before it. A larger record keeps the same things in a [`State`], where a change does not copy the rest.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use triomphe::{Arc, ThinArc};
+
+use crate::domain::memory::{QUEUED_BYTES, record_bytes, shared_bytes};
+use crate::domain::shared_bytes::joined;
+use crate::domain::varint::{self, Reader};
+use crate::domain::{
+    Entry, Found, Key, KeyHash, KeyState, KeyType, KeyedEntry, Part, ReadTarget, Timestamp, Value,
+};
+
+use super::block::{Block, Item, MAX_BYTES, Name};
+use super::cell::{Cell, Unpacked, read_version, write_version};
+use super::collection::{Collection, key_type_of};
+use super::counter;
+use super::expiry::{KEPT_NS, Life};
+use super::merge::{Editor, Effect, Forgettable};
+use super::parts::{Ledger, Parts, Tier};
+use super::stats::StoreStats;
+use super::tree::{Tree, checksum};
+
+/// A record is packed if its key and its own value together are not longer, and its parts fit into [`MAX_BYTES`].
+const MAX_PACKED_BYTES: usize = 2_048;
+
+/// A page of members ends when it has this length.
+const MAX_PAGE_BYTES: usize = 512 * 1_024;
+
+/// The sections of a packed record, by their bits in its first byte. Those of the tiers follow.
+const OWN: usize = 0;
+const LIFETIME: usize = 1;
+const TIERS: usize = 2;
+
+/// The last bit: [`State::has_expired`].
+const HAS_EXPIRED: u8 = 0x80;
+
+/// All that a node holds of one key. A clone is a snapshot, and costs O(1).
+#[derive(Clone)]
+pub struct Record(ThinArc<Option<Box<State>>, u8>);
+
+/// A record that is not packed.
+#[derive(Clone, Default)]
+pub(super) struct State {
+    pub(super) own: Option<Entry>,
+    /// The lifetime, if it is newer than the own entry.
+    pub(super) lifetime: Option<Entry>,
+    /// If it is known. So a long value is not hashed again when it is replaced.
+    pub(super) own_fingerprint: Option<u64>,
+    /// Whether this node has seen the key expire. It is not replicated, and only concerns counts and tiers.
+    pub(super) has_expired: bool,
+    pub(super) parts: Option<Box<Parts>>,
+}
+
+impl Record {
+    /// An empty record for the key with these bytes.
+    pub fn new(key: &[u8]) -> Self {
+        Self::holding(key, None)
+    }
+
+    fn holding(key: &[u8], state: Option<Box<State>>) -> Self {
+        if let Ok(len @ ..0x80) = u8::try_from(key.len()) {
+            return Self(joined(state, &[&[0, len], key]));
+        }
+        let mut bytes = vec![0];
+        varint::push_bytes(&mut bytes, key);
+        Self(ThinArc::from_header_and_slice(state, &bytes))
+    }
+
+    /// The bytes of its key.
+    #[inline]
+    pub fn key(&self) -> &[u8] {
+        Reader(self.0.slice.get(1..).unwrap_or_default()).bytes()
+    }
+
+    /// Whether it holds no entry.
+    pub fn is_empty(&self) -> bool {
+        self.state().is_none() && self.flags() & !HAS_EXPIRED == 0
+    }
+
+    /// Whether one is a clone of the other, and neither was changed since.
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.0.ptr() == other.0.ptr()
+    }
+
+    /// Whether it holds members or shares, with or without a value.
+    pub fn has_parts(&self) -> bool {
+        Tier::ALL.into_iter().any(|tier| !self.tier_is_empty(tier))
+    }
+
+    #[inline]
+    fn state(&self) -> Option<&State> {
+        self.0.header.header.as_deref()
+    }
+
+    #[inline]
+    fn flags(&self) -> u8 {
+        self.0.slice.first().copied().unwrap_or_default()
+    }
+
+    /// A section of a packed record, if it has that.
+    #[inline]
+    fn section(&self, number: usize) -> Option<&[u8]> {
+        let present = self.flags() & !HAS_EXPIRED;
+        if present & 1 << number == 0 {
+            return None;
+        }
+        let mut reader = Reader(self.0.slice.get(1..)?);
+        // The key, and the sections before.
+        for _ in 0..=(present & ((1 << number) - 1)).count_ones() {
+            reader.bytes();
+        }
+        Some(if present >> number == 1 { reader.rest() } else { reader.bytes() })
+    }
+
+    #[inline]
+    fn head_cell(&self, number: usize) -> Option<Cell<'_>> {
+        if let Some(state) = self.state() {
+            let entry = if number == OWN { &state.own } else { &state.lifetime };
+            return entry.as_ref().map(|entry| Cell::of(entry, None));
+        }
+        let mut reader = Reader(self.section(number)?);
+        let base = read_version(&mut reader);
+        Some(Cell::read(&mut reader, base).1)
+    }
+
+    fn head_entry(&self, number: usize) -> Option<Entry> {
+        match self.state() {
+            Some(state) if number == OWN => state.own.clone(),
+            Some(state) => state.lifetime.clone(),
+            None => self.head_cell(number).map(Cell::to_entry),
+        }
+    }
+
+    /// The parts in one tier, if there are any. A packed record has to unpack them.
+    fn tier(&self, tier: Tier) -> Option<Cow<'_, Tree>> {
+        match self.state() {
+            Some(state) => {
+                Some(Cow::Borrowed(&state.parts.as_ref()?[tier])).filter(|it| !it.is_empty())
+            }
+            None => Some(Cow::Owned(Tree::of_block(self.section(TIERS + tier as usize)?))),
+        }
+    }
+
+    fn parts(&self) -> Option<Cow<'_, Parts>> {
+        match self.state() {
+            Some(state) => state.parts.as_deref().map(Cow::Borrowed),
+            None => self.unpack_parts().map(|parts| Cow::Owned(*parts)),
+        }
+    }
+
+    fn unpack_parts(&self) -> Option<Box<Parts>> {
+        let mut parts: Option<Box<Parts>> = None;
+        for tier in Tier::ALL {
+            if let Some(bytes) = self.section(TIERS + tier as usize) {
+                parts.get_or_insert_default()[tier] = Tree::of_block(bytes);
+            }
+        }
+        parts
+    }
+
+    /// The cells with this name in a tier.
+    fn item(&self, tier: Tier, name: Name<'_>) -> Option<Item<'_>> {
+        match self.state() {
+            Some(state) => state.parts.as_ref()?[tier].get(name),
+            None => Block::new(self.section(TIERS + tier as usize)?).get(name),
+        }
+    }
+
+    /// Changes the record. `key` is the hash of its key. Returns the result of `change`, and what it has done.
+    pub fn edit<T>(
+        &mut self,
+        key: KeyHash,
+        change: impl FnOnce(&mut Editor<'_>) -> T,
+    ) -> (T, Effect) {
+        let mut effect = Effect::default();
+        let memory_bytes = self.memory_bytes();
+        let mut boxed = self.take_state();
+        let mut state = match &mut boxed {
+            Some(state) => std::mem::take(&mut **state),
+            None => self.unpack(),
+        };
+        let key_bytes = self.key().len();
+        effect.before = state.stats(key_bytes, memory_bytes);
+        let due_before = state.due();
+        let mut editor =
+            Editor { key, state: &mut state, ledger: &mut effect.ledger, is_changed: false };
+        let result = change(&mut editor);
+        let is_changed = editor.is_changed;
+        state.parts.take_if(|parts| parts.is_empty());
+        effect.due = state.due().filter(|due| due_before.is_none_or(|before| *due < before));
+        effect.after = state.stats(key_bytes, 0);
+        match (state.fits(key_bytes, boxed.is_some()), boxed) {
+            (_, None) if !is_changed => {}
+            (true, _) => *self = state.pack(self.key()),
+            (false, boxed) => {
+                state.parts.iter_mut().for_each(|parts| parts.index(key));
+                self.put_state(state, boxed);
+            }
+        }
+        effect.after.memory_bytes += self.memory_bytes();
+        (result, effect)
+    }
+
+    /// The state of a record that is not packed. Afterwards, nobody shares this record.
+    fn take_state(&mut self) -> Option<Box<State>> {
+        self.state()?;
+        let taken =
+            self.0.with_arc_mut(|it| Arc::get_mut(it).and_then(|it| it.header_mut().take()));
+        taken.or_else(|| {
+            let copy = self.0.header.header.clone();
+            *self = Self::new(self.key());
+            copy
+        })
+    }
+
+    /// `boxed` is what [`take_state`](Self::take_state) has returned.
+    fn put_state(&mut self, state: State, boxed: Option<Box<State>>) {
+        let Some(mut boxed) = boxed else {
+            *self = Self::holding(self.key(), Some(Box::new(state)));
+            return;
+        };
+        *boxed = state;
+        self.0.with_arc_mut(|it| Arc::get_mut(it).map(|it| *it.header_mut() = Some(boxed)));
+    }
+
+    /// The memory that it takes in a store, in bytes.
+    pub fn memory_bytes(&self) -> u64 {
+        let own = record_bytes(self.0.slice.len());
+        let Some(state) = self.state() else { return if self.is_empty() { 0 } else { own as u64 } };
+        let values = state.own.iter().chain(&state.lifetime).filter_map(Entry::value);
+        let values: usize = values.map(|value| shared_bytes(value.held_bytes())).sum();
+        (own + size_of::<State>() + values) as u64
+            + state.parts.as_ref().map_or(0, |it| it.memory_bytes())
+    }
+
+    /// What it adds to the counts of a node.
+    pub fn stats(&self) -> StoreStats {
+        self.unpacked().stats(self.key().len(), self.memory_bytes())
+    }
+
+    /// When it has to be [ended](super::KeyChange::End) or [freed](super::KeyChange::Free) next.
+    pub fn due(&self) -> Option<Timestamp> {
+        self.unpacked().due()
+    }
+
+    fn unpacked(&self) -> Cow<'_, State> {
+        self.state().map_or_else(|| Cow::Owned(self.unpack()), Cow::Borrowed)
+    }
+
+    fn unpack(&self) -> State {
+        State {
+            own: self.head_entry(OWN),
+            lifetime: self.head_entry(LIFETIME),
+            own_fingerprint: None,
+            has_expired: self.flags() & HAS_EXPIRED != 0,
+            parts: self.unpack_parts(),
+        }
+    }
+
+    /// Whether it may hold something that can be [forgotten](Editor::forget) at this horizon.
+    pub fn may_forget(&self, horizon: Timestamp) -> bool {
+        let (own, lifetime) = (self.head_cell(OWN), self.head_cell(LIFETIME));
+        let life = Life::of_cells(own.as_ref(), lifetime.as_ref());
+        let forgettable = Forgettable::at(horizon, life, lifetime.map(|it| it.version));
+        let may_go = |tier: &Tier| {
+            (*tier == Tier::Removed || life != Life::default())
+                && self.tier(*tier).is_some_and(|tree| forgettable.may_include(*tier, tree.times()))
+        };
+        forgettable.includes_head(own.as_ref()) != (false, false) || Tier::ALL.iter().any(may_go)
+    }
+
+    /// When the key lives.
+    #[inline]
+    pub fn life(&self) -> Life {
+        Life::of_cells(self.head_cell(OWN).as_ref(), self.head_cell(LIFETIME).as_ref())
+    }
+
+    /// The life of the key, and its own entry if that has a value now.
+    #[inline]
+    fn live_own(&self, now: Timestamp) -> (Life, Option<Cell<'_>>) {
+        let own = self.head_cell(OWN);
+        let life = Life::of_cells(own.as_ref(), self.head_cell(LIFETIME).as_ref());
+        (
+            life,
+            own.filter(|own| own.has_value() && life.includes_own(own.version.timestamp, || now)),
+        )
+    }
+
+    /// The cells with this name that have a value now: the entry of the member first, if there is one.
+    fn live_cells(&self, name: Name<'_>, start: Timestamp) -> impl Iterator<Item = Cell<'_>> {
+        let has_later = |state: &State| {
+            state.parts.as_ref().is_some_and(|it| it[Tier::Ended].times().newest >= start)
+        };
+        let ended =
+            self.state().is_none_or(has_later).then(|| self.item(Tier::Ended, name)).flatten();
+        // The entry of a member covers older shares. So if any of its cells has ended, that is the first one.
+        let cells =
+            ended.into_iter().chain(self.item(Tier::Live, name)).flat_map(|item| item.cells());
+        cells.filter(move |cell| cell.effective_time() >= start)
+    }
+
+    /// The entry and the shares of the key or of a member that count now.
+    pub(super) fn live_value(
+        &self,
+        member: Name<'_>,
+        now: Timestamp,
+    ) -> impl Iterator<Item = Cell<'_>> {
+        let (life, own) = self.live_own(now);
+        own.filter(|_| member.is_none()).into_iter().chain(self.live_cells(member, life.start(now)))
+    }
+
+    /// The bytes of the key's value, if it has one now. A counter has its number as text.
+    #[inline]
+    pub fn value(&self, now: Timestamp) -> Option<Cow<'_, [u8]>> {
+        if let (_, Some(Cell { bytes: Unpacked::Held(bytes), .. })) = self.live_own(now)
+            && self.tier_is_empty(Tier::Live)
+            && self.tier_is_empty(Tier::Ended)
+        {
+            return Some(bytes.into());
+        }
+        let mut cells = self.live_value(None, now);
+        Some(counter::value(&cells.next()?, cells))
+    }
+
+    #[inline]
+    fn tier_is_empty(&self, tier: Tier) -> bool {
+        match self.state() {
+            Some(state) => state.parts.as_ref().is_none_or(|parts| parts[tier].is_empty()),
+            None => self.flags() & 1 << (TIERS + tier as usize) == 0,
+        }
+    }
+
+    /// What a reader of the key, or of this member, finds now.
+    pub fn found(&self, member: Option<&[u8]>, now: Timestamp) -> Option<Found> {
+        let mut cells = self.live_value(member, now);
+        let first = cells.next()?;
+        // A long value is not copied.
+        let held = self.state().and_then(|state| state.own.as_ref()).filter(|_| member.is_none());
+        Some(counter::found(&first, cells, held.filter(|own| own.version == first.version)))
+    }
+
+    /// What the key is, if it lives now.
+    pub fn key_type(&self, now: Timestamp) -> Option<KeyType> {
+        let (life, own) = self.live_own(now);
+        if own.is_some() {
+            return Some(KeyType::Value);
+        }
+        if !self.tier_is_empty(Tier::Ended) {
+            return self.live_parts(life, now).key_type();
+        }
+        let first = match self.state() {
+            Some(state) => state.parts.as_ref()?[Tier::Live].items(0..1).next(),
+            None => self.section(TIERS).map(|bytes| Block::new(bytes).item(0)),
+        };
+        let (name, cell, _) = first?.first();
+        if life.includes(cell.effective_time(), now) {
+            return Some(key_type_of(name, &cell));
+        }
+        self.live_parts(life, now).key_type()
+    }
+
+    /// The parts that live now.
+    fn live_parts(&self, life: Life, now: Timestamp) -> Collection {
+        let start = life.start(now);
+        let tree = self.tier(Tier::Live).filter(|live| live.times().newest >= start);
+        let is_in_order = tree.as_ref().is_none_or(|live| live.times().oldest >= start)
+            && self.tier(Tier::Ended).is_none_or(|ended| ended.times().newest < start);
+        if is_in_order {
+            let indexes = self.state().and_then(|state| state.parts.as_ref()?.indexes.as_deref());
+            return tree
+                .map(|live| Collection::new(live.into_owned(), indexes))
+                .unwrap_or_default();
+        }
+        // Clocks disagree about the end of the key. That passes within `max_clock_drift`.
+        let mut parts = self.parts().unwrap_or_default().into_owned();
+        parts.live_from(start, &mut Ledger::default());
+        if parts[Tier::Live].as_block().is_none() {
+            parts.index(KeyHash::of_bytes(self.key()));
+        }
+        Collection::new(std::mem::take(&mut parts[Tier::Live]), parts.indexes.as_deref())
+    }
+
+    /// The number of members that live now.
+    pub fn count(&self, now: Timestamp) -> usize {
+        self.live_parts(self.life(), now).len()
+    }
+
+    /// The members that live now, if the key has this type. A key that does not live has none. `None` if it has another type.
+    pub fn collection(&self, wanted: KeyType, now: Timestamp) -> Option<Collection> {
+        let (life, own) = self.live_own(now);
+        let members = own.is_none().then(|| self.live_parts(life, now))?;
+        members.key_type().is_none_or(|found| found == wanted).then_some(members)
+    }
+
+    /// When the key expires, if it lives now and does.
+    pub fn expires(&self, now: Timestamp) -> Option<Timestamp> {
+        // The lifetime of a collection stays when its last member is removed.
+        self.life().until.filter(|until| *until > now && self.key_type(now).is_some())
+    }
+
+    /// The lifetime that makes the key expire at `until`, or never, if it is written now.
+    ///
+    /// An earlier life may have been forgotten at the horizon. But it can still be in a log, which would bring it back to life at
+    /// the next start. It ended before the oldest part that lives, and before the horizon. So the lifetime says that.
+    pub fn lifetime(&self, until: Option<Timestamp>, now: Timestamp, horizon: Timestamp) -> Value {
+        let (life, own) = self.live_own(now);
+        let is_known = life.has_lifetime || own.is_some() || horizon == Timestamp::ZERO;
+        let oldest = (!is_known).then(|| self.live_parts(life, now).oldest()).flatten();
+        Value::later_lifetime(
+            oldest.map(|oldest| oldest.min(horizon)).max(life.end_before(now)),
+            until,
+        )
+    }
+
+    /// No entry has a later timestamp. If this is after the horizon, an entry has it.
+    pub fn newest(&self) -> Timestamp {
+        let heads =
+            [OWN, LIFETIME].map(|number| self.head_cell(number).map(|it| it.version.timestamp));
+        let parts = self.parts().map(|parts| parts.times().newest);
+        heads.into_iter().fold(parts, Option::max).unwrap_or_default()
+    }
+
+    /// A number that changes with the value and the members that live now. It is 0 if nothing does.
+    pub fn checksum(&self, now: Timestamp) -> u64 {
+        let (life, own) = self.live_own(now);
+        own.as_ref().map_or(0, checksum).wrapping_add(self.live_parts(life, now).checksum())
+    }
+
+    /// The own entry and the lifetime of the key, or the entry of a part as if it were the own one.
+    pub fn read(&self, key: &Key) -> KeyState {
+        if !key.is_part() {
+            return self.head();
+        }
+        let cell =
+            Tier::ALL.into_iter().find_map(|tier| self.item(tier, key.member())?.cell(key.share()));
+        KeyState { own: cell.map(Cell::to_entry), ..KeyState::default() }
+    }
+
+    fn head(&self) -> KeyState {
+        KeyState {
+            own: self.head_entry(OWN),
+            lifetime: self.head_entry(LIFETIME),
+            ..KeyState::default()
+        }
+    }
+
+    /// What a client needs who reads this: the own entry, the lifetime, and some parts.
+    pub fn view(&self, target: &ReadTarget) -> KeyState {
+        let (key, mut state) = (target.key(), self.head());
+        let mut add = |item: Item<'_>| {
+            let name = item.name();
+            let parts =
+                item.cells().map(|cell| (key.part(name.as_deref(), cell.share), cell.to_entry()));
+            let parts: Vec<_> = parts.collect();
+            let bytes: usize = parts.iter().map(|(part, entry)| entry.payload_bytes(part)).sum();
+            state.parts.extend(parts);
+            bytes
+        };
+        let ReadTarget::Members { after, limit, .. } = target else {
+            for item in Tier::ALL.into_iter().filter_map(|tier| self.item(tier, key.member())) {
+                add(item);
+            }
+            return state;
+        };
+        let parts = self.parts().unwrap_or_default();
+        // The first name that is larger than another one has a zero byte more.
+        let first =
+            after.as_ref().and_then(Key::member).map_or(Vec::new(), |name| [name, &[0]].concat());
+        let mut tiers = Tier::ALL.map(|tier| {
+            (tier, parts[tier].items(parts[tier].rank(Some(&first))..usize::MAX).peekable())
+        });
+        let (mut last, mut left, mut bytes) = (None, *limit, 0);
+        while let Some(name) = tiers.iter_mut().filter_map(|(_, items)| items.peek()?.name()).min()
+        {
+            if left == 0 || bytes >= MAX_PAGE_BYTES {
+                state.through = last.map(|last: Unpacked<'_>| key.part(Some(&last), None));
+                break;
+            }
+            let mut has_value = false;
+            for (tier, items) in &mut tiers {
+                if let Some(item) = items.next_if(|item| item.name() == Some(name)) {
+                    bytes += add(item);
+                    has_value |= matches!(tier, Tier::Live | Tier::Ended);
+                }
+            }
+            left -= usize::from(has_value);
+            last = Some(name);
+        }
+        state
+    }
+
+    /// All its entries. Costs a copy of each.
+    pub fn to_state(&self) -> KeyState {
+        let (key, mut parts) = (Key::of_record(self), BTreeMap::new());
+        self.parts().unwrap_or_default().visit(|_, name, cell| {
+            parts.insert(key.part(name, cell.share), cell.to_entry());
+        });
+        KeyState { parts, ..self.head() }
+    }
+
+    /// Shows the hash of the key and of each part to `visit`, with a function that makes the key or the part. The key itself is
+    /// left out if it has neither an own entry nor a lifetime. `key` is its hash.
+    pub fn visit_keys(&self, key: KeyHash, mut visit: impl FnMut(KeyHash, &dyn Fn() -> Key)) {
+        if self.head_cell(OWN).or_else(|| self.head_cell(LIFETIME)).is_some() {
+            visit(key, &|| Key::of_record(self));
+        }
+        let Some(parts) = self.parts() else { return };
+        let whole = Key::of_record(self);
+        parts.visit(|_, name, cell| {
+            visit(key.of_part(name, cell.share), &|| whole.part(name, cell.share));
+        });
+    }
+
+    /// Shows the [fingerprint](crate::domain::Fingerprint) of each entry to `visit`, with the hash of its key or part. `key` is the
+    /// hash of the key.
+    pub fn visit_fingerprints(&self, key: KeyHash, mut visit: impl FnMut(KeyHash, u64)) {
+        for cell in [OWN, LIFETIME].into_iter().filter_map(|number| self.head_cell(number)) {
+            visit(key, cell.fingerprint(key));
+        }
+        let Some(parts) = self.parts() else { return };
+        parts.visit(|_, name, cell| {
+            let part = key.of_part(name, cell.share);
+            visit(part, cell.fingerprint(part));
+        });
+    }
+
+    /// Merges these entries of its key in.
+    pub fn merge_all<'a>(&mut self, writes: impl IntoIterator<Item = &'a KeyedEntry>) {
+        self.edit(KeyHash::of_bytes(self.key()), |editor| {
+            for write in writes {
+                editor.merge(write);
+            }
+        });
+    }
+}
+
+impl State {
+    pub(super) fn life(&self) -> Life {
+        Life::of(self.own.as_ref(), self.lifetime.as_ref())
+    }
+
+    pub(super) const fn head(&mut self, part: Part) -> &mut Option<Entry> {
+        match part {
+            Part::Own => &mut self.own,
+            Part::Lifetime => &mut self.lifetime,
+        }
+    }
+
+    /// Whether the own entry has a value. If so, whether that lives, as far as is known without a clock.
+    fn own_lives(&self, life: Life) -> Option<bool> {
+        let own =
+            self.own.as_ref().filter(|own| own.value().is_some_and(|value| !value.is_freed()))?;
+        Some(!self.has_expired && life.after.is_none_or(|after| own.version.timestamp >= after))
+    }
+
+    fn stats(&self, key_bytes: usize, memory_bytes: u64) -> StoreStats {
+        let own_lives = self.own_lives(self.life());
+        let mut stats = StoreStats {
+            keys: u64::from(own_lives == Some(true)),
+            tombstones: u64::from(self.own.is_some() && own_lives.is_none()),
+            memory_bytes,
+            ..StoreStats::default()
+        };
+        for entry in self.own.iter().chain(&self.lifetime) {
+            stats.expiring += u64::from(entry.until().is_some() && !entry.is_freed());
+            stats.payload_bytes +=
+                (key_bytes + entry.value().map_or(0, |it| it.as_bytes().len())) as u64;
+        }
+        stats.memory_bytes += stats.expiring * QUEUED_BYTES as u64;
+        let Some(parts) = &self.parts else { return stats };
+        stats.keys |= u64::from(!parts[Tier::Live].is_empty());
+        for tier in Tier::ALL {
+            let totals = parts[tier].totals();
+            let has_value = matches!(tier, Tier::Live | Tier::Ended);
+            *(if has_value { &mut stats.parts } else { &mut stats.tombstones }) += totals.cells;
+            stats.payload_bytes +=
+                totals.payload_bytes + totals.cells * Key::part_bytes(key_bytes) as u64;
+        }
+        stats
+    }
+
+    /// See [`Record::due`].
+    fn due(&self) -> Option<Timestamp> {
+        let life = self.life();
+        if life == Life::default() {
+            return None;
+        }
+        let oldest = |tier| self.parts.as_ref().map(|parts| parts[tier].times().oldest);
+        let own = self.own.as_ref().filter(|_| self.own_lives(life).is_some());
+        let own = own.map(|own| own.version.timestamp);
+        let is_before =
+            |time: Option<Timestamp>, end: &Timestamp| time.is_some_and(|time| time < *end);
+        let ends = life.until.filter(|until| {
+            own.is_some() && !self.has_expired || is_before(oldest(Tier::Live), until)
+        });
+        let this_life =
+            life.until.filter(|until| own.is_some() || is_before(oldest(Tier::Ended), until));
+        let life_before = life
+            .after
+            .filter(|after| is_before(own, after) || is_before(oldest(Tier::Ended), after));
+        let freed = this_life.into_iter().chain(life_before).map(|end| end.plus_nanos(KEPT_NS));
+        freed.chain(ends).min()
+    }
+
+    /// Whether it is small enough to be packed. One that has outgrown that stays as it is until it is much smaller.
+    fn fits(&self, key_bytes: usize, was_large: bool) -> bool {
+        let mut blocks =
+            self.parts.iter().flat_map(|parts| Tier::ALL.map(|tier| parts[tier].as_block()));
+        let parts = blocks.try_fold(0, |bytes, block| Some(bytes + block?.len()));
+        let own = self.own.as_ref().and_then(Entry::value).map_or(0, Value::held_bytes);
+        let is_empty = self.own.is_none() && self.lifetime.is_none() && self.parts.is_none();
+        let max_bytes = if was_large { MAX_BYTES / 2 } else { MAX_BYTES };
+        is_empty
+            || (key_bytes + own <= MAX_PACKED_BYTES
+                && parts.is_some_and(|bytes| bytes <= max_bytes))
+    }
+
+    fn pack(&self, key: &[u8]) -> Record {
+        let heads = [&self.own, &self.lifetime];
+        let blocks = self
+            .parts
+            .as_ref()
+            .map(|it| Tier::ALL.map(|tier| it[tier].as_block().unwrap_or_default()));
+        let blocks = blocks.unwrap_or_default();
+        let present =
+            heads.iter().map(|it| it.is_some()).chain(blocks.iter().map(|it| !it.is_empty()));
+        let present: u8 =
+            present.zip(0..).map(|(is_present, bit)| u8::from(is_present) << bit).sum();
+        let own = self.own.as_ref().and_then(Entry::value).map_or(0, Value::held_bytes);
+        let mut out = Vec::with_capacity(
+            key.len() + own + blocks.iter().map(|it| it.len()).sum::<usize>() + 96,
+        );
+        out.push(present | if self.has_expired { HAS_EXPIRED } else { 0 });
+        varint::push_bytes(&mut out, key);
+        for (number, entry) in heads.into_iter().enumerate() {
+            let Some(entry) = entry else { continue };
+            let start = out.len();
+            write_version(entry.version, &mut out);
+            Cell::of(entry, None).write(None, entry.version, false, &mut out);
+            if present >> number != 1 {
+                let end = out.len();
+                varint::push(&mut out, (end - start) as u64);
+                let length_bytes = out.len() - end;
+                out.get_mut(start..).unwrap_or_default().rotate_right(length_bytes);
+            }
+        }
+        for (block, number) in blocks.into_iter().zip(TIERS..).filter(|(it, _)| !it.is_empty()) {
+            if present >> number != 1 {
+                varint::push(&mut out, block.len() as u64);
+            }
+            out.extend_from_slice(block);
+        }
+        Record(ThinArc::from_header_and_slice(None, &out))
+    }
+}
+
+impl fmt::Debug for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Record({:?}, {:?})", String::from_utf8_lossy(self.key()), self.to_state())
+    }
+}

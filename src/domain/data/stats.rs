@@ -1,0 +1,32 @@
+//! `StoreStats`: what records hold, in numbers.
+
+/// What one record holds, or all of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct StoreStats {
+    /// Keys with a value or members. An expired key counts until the node has noticed that, within a second.
+    pub keys: u64,
+    /// Removed keys, and expired keys whose value was freed. Members and shares count, too.
+    pub tombstones: u64,
+    /// Members and shares of counters that have a value.
+    pub parts: u64,
+    /// Entries that say when a key expires, without those of freed values.
+    pub expiring: u64,
+    /// Bytes of all keys and values, as in the log: each member repeats its key.
+    pub payload_bytes: u64,
+    /// Bytes that the records take in memory.
+    pub memory_bytes: u64,
+}
+
+impl StoreStats {
+    /// The numbers, in the order of the fields.
+    pub const fn to_array(self) -> [u64; 6] {
+        let Self { keys, tombstones, parts, expiring, payload_bytes, memory_bytes } = self;
+        [keys, tombstones, parts, expiring, payload_bytes, memory_bytes]
+    }
+
+    /// The reverse of [`to_array`](Self::to_array).
+    pub const fn from_array(numbers: [u64; 6]) -> Self {
+        let [keys, tombstones, parts, expiring, payload_bytes, memory_bytes] = numbers;
+        Self { keys, tombstones, parts, expiring, payload_bytes, memory_bytes }
+    }
+}
