@@ -190,7 +190,8 @@ speed: ## Compare nodes and clusters with the bare HTTP stack in three runs of e
 .PHONY: costs
 costs: ## CPU time of each Redis command, memory of each type, and stalls, beside redis-server
 	$(CARGO) build --profile dist
-	benches/commands.py --out $(RESULTS)/costs.md $(OPTIONS)
+	benches/commands.py --parts commands tests memory --out $(RESULTS)/costs.md $(OPTIONS)
+	benches/commands.py --parts stalls --out $(RESULTS)/stalls.md $(OPTIONS)
 
 .PHONY: paths
 paths: ## How long each path of a request takes

@@ -9,7 +9,7 @@ memory    resident memory per item
 stalls    the longest wait of a write while the node does its housekeeping
 
 Both servers keep a log and fsync it every second. They get the same load in turns. A figure is the median of the ratios
-of these rounds. Needs redis-server and redis-benchmark, on Linux. Takes about ten minutes.
+of these rounds. Needs redis-server and redis-benchmark, on Linux. Takes about a quarter of an hour.
 """
 
 import argparse
@@ -198,7 +198,7 @@ def measure_stalls(arguments):
         ("freeing a sorted set of 1,000,000 members", many("ZADD {k}", "{0} m:{0}"), ["DEL {k}"], 1),
         ("the expiry of 1,000,000 members and 200,000 keys", many("SADD {k}", "m:{0}"),
          itertools.chain(["PEXPIRE {k} 100"], (f"SET key:{n} v PX 1000" for n in range(200_000))), 20),
-        ("dropping the tombstones of 600,000 pops", many("RPUSH {k}", "m:{0}", 600_000), ["LPOP {k} 100"] * 5_999, 140),
+        ("dropping the tombstones of 600,000 pops", many("RPUSH {k}", "m:{0}", 600_000), ["LPOP {k} 100"] * 5_999, 100),
     ]
     rows = []
     for name, before, commands, seconds in cases:

@@ -19,6 +19,9 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// How many keys are dealt with before other tasks can run. A request that arrives meanwhile waits for them.
 const CHUNK_KEYS: usize = 32;
 
+/// Then other threads get time to take the lock of the record, which need not be fair.
+const STEPS_WITHOUT_PAUSE: u32 = 8;
+
 /// Shorter queues are not cleaned.
 const MIN_CLEANED_KEYS: usize = 100_000;
 
@@ -104,7 +107,7 @@ impl Replica {
 
     /// Frees the values of a key that has expired some time ago.
     async fn free(&self, key: Key) {
-        let mut steps = 0;
+        let mut steps = 0_u32;
         loop {
             // For each step, because the clock may have been corrected meanwhile.
             let now = self.hlc.now();
@@ -115,7 +118,9 @@ impl Replica {
                 break;
             }
             steps += 1;
-            if self.store.record(&key).is_some_and(|record| record.has_parts()) {
+            if steps.is_multiple_of(STEPS_WITHOUT_PAUSE) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            } else if self.store.record(&key).is_some_and(|record| record.has_parts()) {
                 tokio::task::yield_now().await;
             }
         }

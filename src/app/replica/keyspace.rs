@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -25,6 +26,9 @@ const FREED_AT_ONCE_BYTES: u64 = 1 << 20;
 
 /// More entries are not merged under a lock. It would take about half a millisecond.
 const MERGED_UNDER_LOCK: usize = 256;
+
+/// Between two steps on one record. The locks of a store need not be fair, and whoever waits for one has to wake up first.
+const PAUSE: Duration = Duration::from_micros(200);
 
 /// With more entries, the summaries of one bucket are longer than the digests of all slices.
 const LARGE_PARTITION: u64 = 16_384;
@@ -413,6 +417,9 @@ impl Keyspace {
                     (count, is_done) = editor.forget(horizon);
                     dropped += count;
                 });
+                if !is_done {
+                    std::thread::sleep(PAUSE);
+                }
             }
         }
         dropped

@@ -135,18 +135,33 @@ impl SortedSet {
                 self.between(min, max, |score| rank(score, &[]), behind)
             }
             ScoreRange::Names(min, max) => {
-                let score = self.range(0..1).next().map_or(Score::MIN, |(_, score)| score);
                 // The first name that is larger than another one has a zero byte more.
-                self.between(
-                    min,
-                    max,
-                    |name| rank(score, name),
-                    |name| rank(score, &[name, &[0]].concat()),
-                )
+                let behind = |name: &[u8]| self.rank_of_name(&[name, &[0]].concat());
+                self.between(min, max, |name| self.rank_of_name(name), behind)
             }
             ScoreRange::Empty => (0, 0),
         };
         from..to.max(from)
+    }
+
+    /// How many members have smaller names, if the names rise with the scores.
+    fn rank_of_name(&self, name: &[u8]) -> usize {
+        let at = |rank: usize| self.range(rank..rank + 1).next();
+        let (mut from, mut to) = (0, self.len());
+        if let (Some((_, first)), Some((_, last))) = (at(0), at(to.saturating_sub(1)))
+            && first == last
+        {
+            return self.by_score.rank(Some(&index_name(first, name)));
+        }
+        while from < to {
+            let middle = from.midpoint(to);
+            if at(middle).is_some_and(|(member, _)| *member < *name) {
+                from = middle + 1;
+            } else {
+                to = middle;
+            }
+        }
+        from
     }
 
     fn between<T>(
