@@ -193,6 +193,12 @@ costs: ## CPU time of each Redis command, memory of each type, and stalls, besid
 	benches/commands.py --parts commands tests memory --out $(RESULTS)/costs.md $(OPTIONS)
 	benches/commands.py --parts stalls --out $(RESULTS)/stalls.md $(OPTIONS)
 
+.PHONY: cluster
+cluster: ## What a cluster costs Redis clients beside redis-server with replicas, and the gap in writes at a failover
+	$(CARGO) build --profile dist --bin lally --example threads
+	benches/cluster.py --out $(RESULTS)/cluster.md $(OPTIONS)
+	target/dist/examples/threads
+
 .PHONY: paths
 paths: ## How long each path of a request takes
 	$(CARGO) bench --features benches --bench paths
@@ -208,6 +214,9 @@ faults: ## Five nodes on a failing network: RUNS (10) of SECONDS (60)
 	LALLY_NET_RUNS=$(RUNS) LALLY_NET_SECONDS=$(SECONDS) \
 		LALLY_NET_RESULT=$(RESULTS)/faults.md \
 		$(CARGO) test --test it -- --include-ignored --nocapture clients_of_a_cluster_on_a_failing_network
+	LALLY_NET_RUNS=$(RUNS) LALLY_NET_SECONDS=$(SECONDS) \
+		LALLY_NET_REDIS_RESULT=$(RESULTS)/redis-faults.md \
+		$(CARGO) test --test it -- --include-ignored --nocapture redis_clients_on_a_failing_network
 
 .PHONY: increments
 increments: ## COUNT (1,000,000) increments through three nodes that are killed
@@ -283,7 +292,7 @@ console-test: ## Test the web console in Chromium, with real nodes (LALLY_CONSOL
 .PHONY: sim
 sim: ## Simulations of whole clusters, from seed FIRST on (SEEDS of them)
 	LALLY_SIM_FIRST=$${FIRST:-1} LALLY_SIM_SEEDS=$${SEEDS:-2000} LALLY_SIM_GRPC_SEEDS=$${GRPC_SEEDS:-100} \
-		LALLY_SIM_RESULT=$(RESULTS)/simulation.md \
+		LALLY_SIM_RESULT=$(RESULTS)/simulation.md LALLY_SIM_REDIS_RESULT=$(RESULTS)/redis-simulation.md \
 		$(CARGO) test --test it -- --include-ignored --nocapture simulation::
 
 # Quorums of two, a node killed in the middle, then every key compared on every node.

@@ -11,6 +11,8 @@ export interface Member {
   grpc_addr: string;
   http_addr: string;
   state: "joining" | "alive" | "suspect" | "down" | "left";
+  /** Whether it is the home node. No member is, while the asked node hears none. */
+  home: boolean;
   version: string | null;
   keys: number | null;
   memory_bytes: number | null;
@@ -32,6 +34,8 @@ export interface Cluster {
   tombstones: number;
   digest: string;
   horizon: string | null;
+  /** Rises with each change of the home node. */
+  term: number;
 }
 
 /** A value: that of a key, or of one of its members. An element of a set has none. */

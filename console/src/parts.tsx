@@ -1,9 +1,9 @@
 // Small parts that the pages share.
 import type { ComponentChildren } from "preact";
 import { useEffect, useErrorBoundary, useRef, useState } from "preact/hooks";
-import { type Member, nodeTime } from "./api";
+import { type Cluster, type Member, nodeTime } from "./api";
 import { duration } from "./bytes";
-import type { Health } from "./health";
+import { type Health, nameOf } from "./health";
 import { useStatus } from "./status";
 
 /** A time in the reader's time zone. Hovering shows UTC. */
@@ -29,6 +29,17 @@ export function Countdown({ until }: { until: string }) {
 
 export function State({ member }: { member: Pick<Member, "state"> }) {
   return <span class={`state ${member.state}`}>{member.state}</span>;
+}
+
+export function MemberRole({ member }: { member: Member }) {
+  return member.home ? <span class="state home">home node</span> : <span class="muted">member</span>;
+}
+
+/** Names the home node and the term. */
+export function HomeNode({ cluster }: { cluster: Cluster }) {
+  const home = [cluster.node, ...cluster.members].find((member) => member.home);
+  if (!home) return <p>This node hears no home node. The last term is {cluster.term}.</p>;
+  return <p>The home node is {nameOf(home)}, in term {cluster.term}.</p>;
 }
 
 export function Banner({ health }: { health: Health }) {

@@ -71,6 +71,24 @@ test("a browser that opens the node sees the health of its cluster", async () =>
   await done();
 });
 
+test("the home node and its term are shown, also after a failover", async () => {
+  const { page, done } = await open(`${three.nodes[0].url}/console`);
+  const { home, term } = await three.nodes[0].call("POST", "/cluster/failover", {});
+  const { node, members } = await three.nodes[0].call("GET", "/cluster");
+  const address = [node, ...members].find(({ id }) => id === home).http_addr;
+  const sentence = page.getByText(`The home node is ${address}, in term ${term}.`);
+  await sentence.waitFor();
+  const row = page.getByRole("region", { name: "Members" }).getByRole("row").filter({ hasText: "home node" });
+  await row.getByRole("link", { name: address }).click();
+  await page.getByRole("definition").getByText("home node").waitFor();
+  await sentence.waitFor();
+
+  const json = { node: { ...node, home: false }, members: [], keys: 0, term: 7 };
+  await page.route("**/cluster", (route) => route.fulfill({ json }));
+  await page.getByText("This node hears no home node. The last term is 7.").waitFor();
+  await done();
+});
+
 test("programs still get JSON, and other sites cannot show the console", async () => {
   const answer = await fetch(three.nodes[0].url, { redirect: "manual" });
   assert.deepEqual([answer.status, (await answer.json()).code], [404, "not_found"]);

@@ -176,6 +176,8 @@ struct MetadataForm {
     id: String,
     generation: u64,
     phase: PhaseForm,
+    #[serde(default)]
+    term: u64,
     cluster: String,
     members: Vec<MemberForm>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -206,6 +208,7 @@ impl From<&NodeMetadata> for MetadataForm {
             id: metadata.id.to_string(),
             generation: metadata.generation,
             phase: metadata.phase.into(),
+            term: metadata.term,
             cluster: metadata.cluster.clone(),
             members: metadata.members.iter().map(MemberForm::from).collect(),
             replacements: metadata.replacements.iter().map(NodeId::to_string).collect(),
@@ -221,6 +224,7 @@ impl TryFrom<MetadataForm> for NodeMetadata {
             id: parse_id(&form.id)?,
             generation: form.generation,
             phase: form.phase.into(),
+            term: form.term,
             cluster: form.cluster,
             members: form.members.into_iter().map(Member::try_from).collect::<Result<_, _>>()?,
             replacements: form
@@ -304,6 +308,7 @@ mod tests {
                 member(2, Phase::Joined),
                 member(3, Phase::Left),
             ],
+            term: 0,
             replacements: vec![NodeId::new(2)],
         }
     }

@@ -1,7 +1,8 @@
 //! `Coordinator`: carries out the requests of clients, across the replicas.
 //!
-//! This file only handles limits, hooks and the state of the cluster. Reads and writes are in `requests`.
+//! This file admits requests: it checks limits, hooks and the state of the node. The rest is in `read` and `write`.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,31 +16,28 @@ use crate::app::joining::announcer::Announcer;
 use crate::app::log::backups::Backups;
 use crate::app::log::compactor::Compactor;
 use crate::app::membership::members::Members;
+use crate::app::read::read::{ConfirmedQuorums, Reader};
 use crate::app::repair::anti_entropy::AntiEntropy;
 use crate::app::repair::digest_check::DigestChecker;
 use crate::app::repair::hinted_handoff::HintedHandoff;
 use crate::app::repair::read_repair::ReadRepair;
 use crate::app::repair::replication_lag::ReplicationLags;
 use crate::app::replica::replica::Replica;
-use crate::app::requests::attempt::Write;
-use crate::app::requests::home_calls::HomeCalls;
-use crate::app::requests::read::{ConfirmedQuorums, Reader};
-use crate::app::requests::turns::Work;
-use crate::app::requests::write::Writer;
 use crate::app::runtime::lifecycle::Lifecycle;
 use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::settings::RequestLimits;
 use crate::app::runtime::tasks::Tasks;
 use crate::app::watching::watcher::Watcher;
+use crate::app::write::write_path::{Request, WritePath};
 use crate::domain::{
-    Content, Forgotten, Key, KeyPage, KeyType, MemberState, NodeId, QuorumSpec, StopCheck,
-    StopCheckMember, StopRisk, TraceContext, Value,
+    Content, Forgotten, Home, Key, KeyPage, MemberState, NodeId, QuorumSpec, StopCheck,
+    StopCheckMember, StopRisk, Value,
 };
 use crate::ports::{
     Answer, BackupStream, ChangeStream, ChangeWaiter, ClientApi, ClientError, ClusterStatus,
-    Compacted, Consistency, ExpiryCondition, ForgetError, HomeAction, KeyCopy, Listing, LogLevel,
-    MemberListing, MemberPage, NoLogLevel, NodeStats, OpKind, OpLog, Operation, Origin,
-    PeerTransport, Program, ProgramAnswer, RequestOptions, Watch,
+    Command, CommandResult, Compacted, Consistency, ExpiryCondition, FailoverError, ForgetError,
+    KeyCopy, Listing, LogLevel, MemberListing, MemberPage, NoLogLevel, NodeStats, OpKind, OpLog,
+    Operation, Origin, PeerTransport, Program, ProgramAnswer, RequestOptions, Watch,
 };
 
 /// The warning of a node that is ready although its disk is full.
@@ -61,8 +59,7 @@ pub struct Coordinator {
     pub(crate) members: Arc<Members>,
     pub(crate) hooks: Arc<HookChain>,
     pub(crate) reader: Arc<Reader>,
-    pub(crate) writer: Arc<Writer>,
-    pub(crate) home: Arc<HomeCalls>,
+    pub(crate) writes: Arc<WritePath>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) log: Arc<dyn OpLog>,
     pub(crate) repair: Arc<ReadRepair>,
@@ -86,7 +83,7 @@ impl ClientApi for Coordinator {
         let hooks = self.ask_hooks(OpKind::Get, &key, None).await?;
         let mut answer = self.read(key.clone(), options, limits, deadline).await?;
         if answer.value.is_none() {
-            self.replica.check_type(&key, None)?;
+            self.replica.check_type(&key)?;
         }
         if !self.hooks.is_empty() {
             answer.wait_times.hooks = hooks;
@@ -102,7 +99,7 @@ impl ClientApi for Coordinator {
         options: RequestOptions,
     ) -> Result<Answer, ClientError> {
         let limits = self.live.limits();
-        let mut deadline = self.check_write_request(&options, &limits)?;
+        let mut deadline = self.check_request(&options, &limits)?;
         let (mut bytes, mut max_bytes) = (value.as_bytes().len(), limits.max_value_bytes);
         if options.has_redis_limits {
             bytes = bytes.max(key.member().map_or(0, <[u8]>::len));
@@ -116,25 +113,9 @@ impl ClientApi for Coordinator {
             Some(ttl) => value.expiring(self.replica.hlc.time_after(ttl)),
             None => value,
         };
-        if key.is_part() {
-            self.replica.check_type(&key, Some(KeyType::of_member(&value)))?;
-        }
-        let content = Content::Live(value);
-        self.replica.check_memory(&key, &content, limits.max_memory)?;
-        let hooks = self.ask_hooks(OpKind::Add, &key, content.value()).await?;
-        let quorum = options.quorum.unwrap_or(limits.write_quorum);
-        let trace = options.trace;
-        if let Some(condition) = options.condition {
-            let work = Work::Action(key, HomeAction::Write(content, condition));
-            return self.ask_home(work, quorum, deadline, trace).await;
-        }
-        let write = |key, content| Write::new(key, content, quorum, deadline, trace);
-        let new_lifetime = || self.replica.new_lifetime(&key, &self.replica.read(&key.whole()));
-        if let Some(lifetime) = key.is_part().then(new_lifetime).flatten() {
-            // Otherwise the member would expire with what the key held before.
-            self.writer.write(write(key.whole(), Content::Live(lifetime))).await?;
-        }
-        self.write(write(key, content), hooks).await
+        let hooks = self.ask_hooks(OpKind::Add, &key, Some(&value)).await?;
+        let command = Command::Write(key, Content::Live(value), options.condition);
+        self.write(command, options, deadline, hooks).await
     }
 
     async fn expire(
@@ -145,19 +126,9 @@ impl ClientApi for Coordinator {
         options: RequestOptions,
     ) -> Result<Answer, ClientError> {
         let limits = self.live.limits();
-        let deadline = self.check_write_request(&options, &limits)?;
+        let deadline = self.check_request(&options, &limits)?;
         let hooks = self.ask_hooks(OpKind::Expire, &key, None).await?;
-        let quorum = options.quorum.unwrap_or(limits.write_quorum);
-        let work = Work::Action(key, HomeAction::Expire(ttl, condition));
-        let done = if condition == ExpiryCondition::Exists {
-            // This also works where the home node is out of reach.
-            self.home.carry_out(work, quorum, deadline, options.trace).await?
-        } else {
-            self.home.ask(work, quorum, deadline, options.trace).await?
-        };
-        let mut answer = done.answer;
-        answer.wait_times.hooks = hooks;
-        Ok(answer)
+        self.write(Command::Expire(key, ttl, condition), options, deadline, hooks).await
     }
 
     async fn increment(
@@ -167,14 +138,9 @@ impl ClientApi for Coordinator {
         options: RequestOptions,
     ) -> Result<Answer, ClientError> {
         let limits = self.live.limits();
-        let deadline = self.check_write_request(&options, &limits)?;
-        self.replica.check_memory(&key, &Content::Live(Value::sum(by)), limits.max_memory)?;
+        let deadline = self.check_request(&options, &limits)?;
         let hooks = self.ask_hooks(OpKind::Increment, &key, None).await?;
-        let quorum = options.quorum.unwrap_or(limits.write_quorum);
-        let work = Work::Action(key, HomeAction::Increment(by));
-        let mut answer = self.home.ask(work, quorum, deadline, options.trace).await?.answer;
-        answer.wait_times.hooks = hooks;
-        Ok(answer)
+        self.write(Command::Increment(key, by), options, deadline, hooks).await
     }
 
     async fn members(
@@ -191,21 +157,11 @@ impl ClientApi for Coordinator {
 
     async fn remove(&self, key: Key, options: RequestOptions) -> Result<Answer, ClientError> {
         let limits = self.live.limits();
-        let deadline = self.check_write_request(&options, &limits)?;
-        if key.is_part() {
-            self.replica.check_type(&key, None)?;
-        }
+        let deadline = self.check_request(&options, &limits)?;
         let hooks = self.ask_hooks(OpKind::Remove, &key, None).await?;
-        let quorum = options.quorum.unwrap_or(limits.write_quorum);
-        let content = Content::Tombstone;
-        let trace = options.trace;
         let may_show = self.hooks.may_show(&key);
-        let mut answer = if let Some(condition) = options.condition {
-            let work = Work::Action(key, HomeAction::Write(content, condition));
-            self.ask_home(work, quorum, deadline, trace).await?
-        } else {
-            self.write(Write::new(key, content, quorum, deadline, trace), hooks).await?
-        };
+        let command = Command::Write(key, Content::Tombstone, options.condition);
+        let mut answer = self.write(command, options, deadline, hooks).await?;
         answer.value.take_if(|_| !may_show);
         Ok(answer)
     }
@@ -221,17 +177,40 @@ impl ClientApi for Coordinator {
         program: Arc<dyn Program>,
         options: RequestOptions,
     ) -> Result<ProgramAnswer, ClientError> {
-        let deadline = self.check_request(&options, &self.live.limits())?;
-        let deadline = deadline + extra_time(program.bytes());
-        self.home.run(program, options.quorum, deadline, options.trace).await
+        let limits = self.live.limits();
+        let deadline = self.check_request(&options, &limits)? + extra_time(program.bytes());
+        let quorum = if program.writes() { limits.write_quorum } else { limits.read_quorum };
+        let command = Command::Program(program, Arc::clone(self.hooks.own()));
+        let request = self.request(command, options, options.quorum.unwrap_or(quorum), deadline);
+        let CommandResult { answer, reply, for_hooks } = self.writes.run(request).await?;
+        if let Some((hook, reason)) = for_hooks.veto {
+            return Err(self.hooks.veto(&hook, reason));
+        }
+        for (key, is_found) in &for_hooks.reads {
+            self.hooks.after_read(key, *is_found);
+        }
+        Ok(ProgramAnswer { reply, verdict: answer.verdict, wait_times: answer.wait_times })
     }
 
-    async fn publish(&self, message: Bytes) -> u64 {
-        self.home.publish(message).await
+    async fn wait_for_copies(
+        &self,
+        count: u32,
+        options: RequestOptions,
+    ) -> Result<u32, ClientError> {
+        let deadline = self.check_request(&options, &self.live.limits())?;
+        // At least one other member is asked, so that the answer says something.
+        let quorum = QuorumSpec::Count(NonZeroU32::MIN.saturating_add(count.max(1)));
+        let result =
+            self.writes.run(self.request(Command::Wait, options, quorum, deadline)).await?;
+        Ok(result.answer.achieved.saturating_sub(1))
+    }
+
+    async fn ask_all(&self, question: Bytes) -> Vec<Bytes> {
+        self.writes.mail.ask_all(question).await
     }
 
     fn wait_for_change(&self, keys: Vec<Key>) -> Box<dyn ChangeWaiter> {
-        Box::new(self.replica.feed.wait_for(keys))
+        Box::new(self.writes.wait_for(keys))
     }
 
     async fn watch(&self, watch: Watch) -> Result<Box<dyn ChangeStream>, ClientError> {
@@ -281,6 +260,11 @@ impl ClientApi for Coordinator {
     async fn forget(&self, member: NodeId) -> Result<Forgotten, ForgetError> {
         self.lifecycle.check_serves_operators()?;
         Ok(self.announcer.forget(member).await?)
+    }
+
+    async fn failover(&self, to: Option<NodeId>) -> Result<Home, FailoverError> {
+        self.lifecycle.check_serves_operators()?;
+        self.writes.failover(to).await
     }
 
     async fn compact_log(&self) -> Result<Compacted, ClientError> {
@@ -336,30 +320,28 @@ impl Coordinator {
         self.members.check_joined().map_err(ClientError::NotReady)
     }
 
-    /// Does the same for a request that needs a version from this node.
-    fn check_write_request(
+    fn request(
         &self,
-        options: &RequestOptions,
-        limits: &RequestLimits,
-    ) -> Result<Instant, ClientError> {
-        let deadline = self.check_request(options, limits)?;
-        self.writer.abandoned_writes.check()?;
-        Ok(deadline)
-    }
-
-    /// Sends a conditional write to the home node. Boxed, so that the futures of plain writes stay small.
-    async fn ask_home(
-        &self,
-        work: Work,
+        command: Command,
+        options: RequestOptions,
         quorum: QuorumSpec,
         deadline: Instant,
-        trace: Option<TraceContext>,
-    ) -> Result<Answer, ClientError> {
-        Ok(Box::pin(self.home.ask(work, quorum, deadline, trace)).await?.answer)
+    ) -> Request {
+        let deadline = self.writes.state.long_runs.deadline(deadline);
+        Request { command, quorum, deadline, trace: options.trace, is_local: options.is_local }
     }
 
-    async fn write(&self, write: Write, hooks: Duration) -> Result<Answer, ClientError> {
-        let mut answer = self.writer.write(write).await?;
+    /// Runs a command about which the hooks were asked, for this long.
+    async fn write(
+        &self,
+        command: Command,
+        options: RequestOptions,
+        deadline: Instant,
+        hooks: Duration,
+    ) -> Result<Answer, ClientError> {
+        let quorum = options.quorum.unwrap_or_else(|| self.live.limits().write_quorum);
+        let mut answer =
+            self.writes.run(self.request(command, options, quorum, deadline)).await?.answer;
         answer.wait_times.hooks = hooks;
         Ok(answer)
     }

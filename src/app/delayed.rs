@@ -1,23 +1,28 @@
 //! Peers and a log that take their time, for tests of what waits for them.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 
 use crate::domain::{
-    BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, NodeId, ReadTarget,
-    Summary,
+    BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, NodeId, Position,
+    ReadTarget, Summary,
 };
 use crate::ports::{
-    Announcement, Certification, Compacted, EntryStream, HomeAnswer, HomeCall, LogError, LogRecord,
-    LogStats, MockOpLog, MockPeerTransport, OpLog, Peer, PeerCall, PeerError, PeerStats,
-    PeerTransport, Refusal, ReplayVisitor, Replayed, SnapshotSource, WriteReply,
+    Ack, Announcement, Certification, Compacted, EntryStream, Exception, LogError, LogRecord,
+    LogStats, Message, MockOpLog, MockPeerTransport, OpLog, Packet, Peer, PeerCall, PeerError,
+    PeerStats, PeerTransport, ReplayVisitor, Replayed, ReplicaApi, SnapshotSource, WriteReply,
 };
 
 /// A transport that delays the calls to some peers.
+///
+/// It turns each entry of a commit into a [`write`](PeerTransport::write), and the replies into an acknowledgement.
+#[derive(Clone)]
 pub(super) struct Delayed {
-    pub(super) inner: MockPeerTransport,
+    pub(super) inner: Arc<MockPeerTransport>,
+    pub(super) node: Arc<OnceLock<Weak<dyn ReplicaApi>>>,
     pub(super) delays: BTreeMap<u64, Duration>,
     pub(super) write_delays: BTreeMap<u64, Duration>,
 }
@@ -27,6 +32,26 @@ impl Delayed {
     async fn delay(&self, peer: &Peer, timeout: Duration) -> Result<(), PeerError> {
         let delay = self.delays.get(&peer.id.as_u64()).copied().unwrap_or_default();
         Self::wait(delay, timeout).await
+    }
+
+    async fn acknowledge(self, peer: Peer, packet: Packet) {
+        let Message::Commit(commit) = &packet.message else { return };
+        let mut exceptions = Vec::new();
+        for (index, write) in commit.entries.iter().enumerate() {
+            let trace = commit.traces.iter().find(|(at, _)| *at == index).map(|(_, trace)| *trace);
+            let call = PeerCall { timeout: Duration::from_secs(10), trace };
+            let reply = match self.write(&peer, write.clone(), call).await {
+                Err(PeerError::Unreachable(_) | PeerError::TimedOut) => return,
+                reply => reply.ok(),
+            };
+            exceptions.push(Exception { commit: commit.number, index, reply });
+        }
+        let last = Position { life: packet.life, number: commit.number };
+        let message =
+            Message::Ack(Ack { after: commit.number - 1, last, exceptions, ..Ack::default() });
+        if let Some(node) = self.node.get().and_then(Weak::upgrade) {
+            node.receive(Packet { from: peer.id, message, ..packet });
+        }
     }
 
     async fn wait(delay: Duration, timeout: Duration) -> Result<(), PeerError> {
@@ -59,14 +84,16 @@ impl PeerTransport for Delayed {
         self.inner.read(peer, target, call).await
     }
 
-    async fn call(
-        &self,
-        peer: &Peer,
-        call: HomeCall,
-        options: PeerCall,
-    ) -> Result<Result<HomeAnswer, Refusal>, PeerError> {
-        self.delay(peer, options.timeout).await?;
-        self.inner.call(peer, call, options).await
+    fn send(&self, peers: &[Peer], packet: &Packet) -> Vec<NodeId> {
+        for peer in peers {
+            #[expect(clippy::disallowed_methods, reason = "belongs to the peer")]
+            tokio::spawn(self.clone().acknowledge(peer.clone(), packet.clone()));
+        }
+        Vec::new()
+    }
+
+    fn is_unreachable(&self, _peer: NodeId) -> bool {
+        false
     }
 
     async fn announce(

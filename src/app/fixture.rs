@@ -91,11 +91,13 @@ impl Fixture {
         let mut clock = MockClock::new();
         clock.expect_now().returning(|| Timestamp::from_nanos(NOW));
         clock.expect_uptime().return_const(UPTIME);
+        let api = Arc::<std::sync::OnceLock<_>>::default();
         let parts = NodeParts {
             store: Arc::new(DashStore::new()),
             log: Arc::new(DelayedLog { inner: self.log, delays: self.log_delays }),
             transport: Arc::new(Delayed {
-                inner: self.transport,
+                inner: Arc::new(self.transport),
+                node: Arc::clone(&api),
                 delays: self.delays,
                 write_delays: self.write_delays,
             }),
@@ -111,9 +113,11 @@ impl Fixture {
             phase: Phase::Joined,
             cluster: "lally".into(),
             members: Vec::new(),
+            term: 0,
             replacements: Vec::new(),
         };
         let node = Node::new(parts, self.settings, &metadata, Start::Resume);
+        api.get_or_init(|| Arc::downgrade(&node.replica_api()));
         for peer in self.peers {
             meet(node.members(), peer);
         }

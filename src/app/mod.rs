@@ -8,15 +8,17 @@ pub mod cli;
 pub mod daemon;
 
 mod clock;
+mod home;
 mod hooks;
 mod joining;
 mod log;
 mod membership;
+mod read;
 mod repair;
 mod replica;
-mod requests;
 mod runtime;
 mod watching;
+mod write;
 
 mod coordinator;
 #[cfg(test)]

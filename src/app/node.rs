@@ -7,20 +7,24 @@
 
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::app::clock::clock_corrector::ClockCorrector;
 use crate::app::clock::clock_skew::ClockSkew;
 use crate::app::clock::hybrid_clock::DurableHybridClock;
 use crate::app::clock::node_clock::NodeClock;
+use crate::app::home::mail::Mail;
+use crate::app::home::role::Role;
 use crate::app::hooks::chain::HookChain;
 use crate::app::joining::announcer::Announcer;
 use crate::app::joining::join::Joining;
 use crate::app::log::compactor::Compactor;
 use crate::app::membership::members::Members;
 use crate::app::membership::reachability::Reachability;
+use crate::app::read::hedge::Hedge;
+use crate::app::read::read::Reader;
 use crate::app::repair::anti_entropy::AntiEntropy;
 use crate::app::repair::digest_check::DigestChecker;
 use crate::app::repair::exchange::ExchangeContext;
@@ -32,15 +36,11 @@ use crate::app::repair::tombstone_gc::TombstoneGc;
 use crate::app::replica::keyspace::Keyspace;
 use crate::app::replica::replica::Replica;
 use crate::app::replica::slow_calls::SlowCalls;
-use crate::app::requests::abandoned_writes::AbandonedWrites;
-use crate::app::requests::hedge::Hedge;
-use crate::app::requests::home_calls::HomeCalls;
-use crate::app::requests::read::Reader;
-use crate::app::requests::write::Writer;
 use crate::app::runtime::lifecycle::{Lifecycle, LifecycleStage};
 use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::settings::NodeSettings;
 use crate::app::runtime::tasks::Tasks;
+use crate::app::write::write_path::{WritePath, WriteState};
 use crate::domain::{Member, NodeId, Start};
 use crate::ports::{ClientApi, LogError, NodeMetadata, Programs, Replayed, ReplicaApi};
 
@@ -51,6 +51,9 @@ use super::peer_service::PeerService;
 /// How long a stopping node waits for work in flight. This is mostly the delivery of the last writes, each
 /// usually limited by the timeout of a call to a peer.
 const FINISH_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// How long it waits for the next home node before that.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long it delivers the hints that it keeps.
 const DELIVER_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -180,18 +183,6 @@ impl Node {
             clock: Arc::clone(&clock),
             reachability: Reachability::default(),
         });
-        let writer = Arc::new(Writer {
-            lifecycle: Arc::clone(&lifecycle),
-            members: Arc::clone(&members),
-            replica: Arc::clone(&replica),
-            hlc: Arc::clone(&hlc),
-            transport: Arc::clone(&parts.transport),
-            handoff: Arc::clone(&handoff),
-            tasks: tasks.clone(),
-            abandoned_writes: AbandonedWrites::default(),
-            batch_writes: settings.batch_writes,
-            peer_timeout: settings.peer_timeout,
-        });
         let reader = Arc::new(Reader {
             members: Arc::clone(&members),
             replica: Arc::clone(&replica),
@@ -226,19 +217,30 @@ impl Node {
         let compactor =
             Arc::new(Compactor { replica: Arc::clone(&replica), log: Arc::clone(&parts.log) });
         let live = Arc::new(LiveSettings::new((&settings).into()));
-        let home = Arc::new(HomeCalls {
+        let process = settings.random_seed ^ me.id.as_u64() ^ me.generation.rotate_right(24);
+        let writes = Arc::new(WritePath {
+            lifecycle: Arc::clone(&lifecycle),
             members: Arc::clone(&members),
             replica: Arc::clone(&replica),
-            hlc: Arc::clone(&replica.hlc),
-            transport: Arc::clone(&parts.transport),
             reader: Arc::clone(&reader),
-            writer: Arc::clone(&writer),
+            handoff: Arc::clone(&handoff),
+            anti_entropy: Arc::clone(&anti_entropy),
+            metadata: Arc::clone(&parts.metadata),
             hooks: Arc::clone(&hooks),
             live: Arc::clone(&live),
-            programs: OnceLock::new(),
             tasks: tasks.clone(),
-            turns: Arc::default(),
-            late_call_lines: Mutex::default(),
+            peer_timeout: settings.peer_timeout,
+            mail: Mail::new(process, Arc::clone(&members), Arc::clone(&parts.transport)),
+            role: Role::new(settings.failover_timeout, metadata.term),
+            state: WriteState::default(),
+        });
+        // Weak, because the write path holds the replica.
+        let (of_repairs, of_changes) = (Arc::downgrade(&writes), Arc::downgrade(&writes));
+        replica.on_repair.get_or_init(|| {
+            Box::new(move |entries| of_repairs.upgrade().iter().for_each(|it| it.pass_on(entries)))
+        });
+        replica.feed.on_change.get_or_init(|| {
+            Box::new(move |key| of_changes.upgrade().iter().for_each(|it| it.note_changed(key)))
         });
         let coordinator = Arc::new(Coordinator {
             live,
@@ -246,8 +248,7 @@ impl Node {
             members: Arc::clone(&members),
             hooks,
             reader,
-            writer,
-            home: Arc::clone(&home),
+            writes: Arc::clone(&writes),
             replica: Arc::clone(&replica),
             log: Arc::clone(&parts.log),
             repair,
@@ -255,12 +256,7 @@ impl Node {
             anti_entropy: Arc::clone(&anti_entropy),
             announcer: Arc::clone(&announcer),
             clocks: Arc::clone(&clocks),
-            lags: Arc::new(ReplicationLags::new(
-                &members,
-                &handoff,
-                &anti_entropy,
-                &parts.transport,
-            )),
+            lags: Arc::new(ReplicationLags::new(&members, &handoff, &anti_entropy, &writes)),
             transport: Arc::clone(&parts.transport),
             digest_checker: Arc::new(DigestChecker::new(keyspace, settings.scans)),
             compactor: Arc::clone(&compactor),
@@ -272,7 +268,7 @@ impl Node {
             announcer: Arc::clone(&announcer),
             detector: Arc::clone(&parts.detector),
             clock: Arc::clone(&clock),
-            home,
+            writes,
             scans: settings.scans,
             slow_calls: SlowCalls::with_threshold(settings.slow_log_threshold),
         });
@@ -313,7 +309,13 @@ impl Node {
 
     /// Sets the adapter whose programs this node runs, also for clients of other nodes. Only the first call has an effect.
     pub fn run_programs_of(&self, programs: Arc<dyn Programs>) {
-        self.coordinator.home.programs.get_or_init(|| programs);
+        self.coordinator.writes.state.programs.get_or_init(|| programs);
+    }
+
+    /// Lets the commits of peers enter through this wrapper of [`replica_api`](Self::replica_api), which the caller keeps. Only has
+    /// an effect before [`start`](Self::start).
+    pub fn apply_commits_through(&self, api: &Arc<dyn ReplicaApi>) {
+        self.coordinator.writes.state.inbox.api.get_or_init(|| Arc::downgrade(api));
     }
 
     /// The API for peers.
@@ -336,6 +338,10 @@ impl Node {
         for member in self.members.view().peers() {
             self.parts.detector.watch(member);
         }
+        self.apply_commits_through(&self.replica_api());
+        self.coordinator.writes.start_role();
+        self.tasks.spawn_loop(Arc::clone(&self.coordinator.writes).run_role());
+
         let (announcer, stopped) = (Arc::clone(&self.announcer), self.tasks.stopped());
         self.tasks.spawn(async move { announcer.run_spreading(stopped).await });
         let announcer = Arc::clone(&self.announcer);
@@ -391,9 +397,16 @@ impl Node {
         self.lifecycle.advance(LifecycleStage::Stopping);
     }
 
-    /// Finishes work in flight, delivers hints to members that are up, and tells the peers that this node has
-    /// left. Takes at most five and a half seconds.
+    /// Hands over the role of the home node, finishes work in flight, delivers hints to members that are up, and tells the peers that this node has
+    /// left. Takes at most seven and a half seconds.
     pub async fn leave(&self) {
+        self.refuse_clients();
+        if tokio::time::timeout(HANDOVER_TIMEOUT, self.coordinator.writes.step_down())
+            .await
+            .is_err()
+        {
+            tracing::warn!("stopping before another member has taken the role of the home node");
+        }
         self.finish_up().await;
         // What only this node has must not be lost, because nobody counts on its return.
         let delivering = self.handoff.deliver_once();
@@ -480,6 +493,9 @@ impl Node {
     /// Serves without joining a cluster.
     pub(crate) fn serve_at_once(&self) {
         self.lifecycle.advance(LifecycleStage::Serving);
+        if self.members.view().peers().next().is_none() {
+            self.coordinator.writes.start_role();
+        }
     }
 
     /// Waits for everything that continues after the answers.

@@ -10,16 +10,16 @@ use crate::app::joining::announcer::Announcer;
 use crate::app::replica::keyspace::Keyspace;
 use crate::app::replica::replica::Replica;
 use crate::app::replica::slow_calls::SlowCalls;
-use crate::app::requests::home_calls::HomeCalls;
 use crate::app::runtime::store_scans::StoreScans;
+use crate::app::write::write_path::WritePath;
 use crate::domain::{
     Bucket, BucketSet, ClockReading, Digest, DigestLevel, Key, KeyList, KeyState, KeyedEntry,
-    LATE_NS, Phase, ReadTarget, Summary, TraceContext,
+    LATE_NS, NodeId, Phase, ReadTarget, Summary, TraceContext,
 };
 use crate::ports::{
-    Announcement, ApplyContext, ApplyError, Caller, Certification, ClientError, Clock, EntryChunk,
-    EntryStream, FailureDetector, HandshakeError, Holdings, HomeAnswer, HomeCall, NotCertified,
-    NotJoined, PeerError, ReplicaApi, WriteReply,
+    Announcement, ApplyContext, ApplyError, Caller, Certification, Clock, EntryChunk, EntryStream,
+    FailureDetector, HandshakeError, Holdings, NotCertified, NotJoined, Packet, PeerError,
+    ReplicaApi, WriteReply,
 };
 
 /// The maximum size of the keys and values in a chunk, unless a single entry is larger.
@@ -40,7 +40,7 @@ pub(crate) struct PeerService {
     pub(crate) announcer: Arc<Announcer>,
     pub(crate) detector: Arc<dyn FailureDetector>,
     pub(crate) clock: Arc<NodeClock>,
-    pub(crate) home: Arc<HomeCalls>,
+    pub(crate) writes: Arc<WritePath>,
     pub(crate) scans: StoreScans,
     pub(crate) slow_calls: SlowCalls,
 }
@@ -52,7 +52,7 @@ impl ReplicaApi for PeerService {
         writes: Vec<KeyedEntry>,
         asked: ApplyContext,
     ) -> Vec<Result<WriteReply, ApplyError>> {
-        let (replies, took) = self.replica.apply_timed(writes, asked.origin).await;
+        let (replies, took) = self.replica.apply_timed(writes, asked.origin, asked.term).await;
         self.slow_calls.note_writes(asked.caller, &asked.traces, took, &replies);
         replies
     }
@@ -70,16 +70,12 @@ impl ReplicaApi for PeerService {
         }
     }
 
-    async fn call(
-        &self,
-        call: HomeCall,
-        caller: Caller,
-        trace: Option<TraceContext>,
-    ) -> Result<HomeAnswer, ClientError> {
-        if self.announcer.members.view().me().phase != Phase::Joined {
-            return Err(ClientError::NotReady(NotJoined.to_string()));
-        }
-        self.home.carry_out_for(call, caller.node, trace).await
+    fn receive(&self, packet: Packet) {
+        self.writes.receive(packet);
+    }
+
+    fn closed(&self, peer: NodeId) {
+        self.writes.step_role(|role, situation| role.closed(situation, peer));
     }
 
     fn digest(&self) -> Digest {

@@ -8,8 +8,10 @@ use super::coordinator::Coordinator;
 
 impl Coordinator {
     pub(super) fn cluster_status(&self) -> ClusterStatus {
-        let view = self.members.view();
+        let (view, role) = (self.members.view(), self.writes.role.view());
         ClusterStatus {
+            home: role.home,
+            term: role.home.map_or(role.term, |home| home.term),
             cluster: self.members.cluster().to_owned(),
             node: NodeStatus {
                 member: view.me().clone(),
@@ -44,7 +46,7 @@ impl Coordinator {
             horizon_age: self.replica.horizon_age(),
             hook_drops,
             hook_panics,
-            abandoned_writes: self.writer.abandoned_writes.count() as u64,
+            queued_writes: self.writes.queued() as u64,
             peer_connections: self.live.peer_connections(),
             reloads: self.live.counts(),
             deliveries: self.hooks.deliveries(),
@@ -57,7 +59,8 @@ impl Coordinator {
             let (lag, peer_states) = (self.lags.of(member.id, state), self.members.peer_states());
             let is_up = !matches!(state, MemberState::Down | MemberState::Left);
             // What it held when it was last heard of says nothing now.
-            let calls = self.transport.stats(member.id);
+            let calls =
+                self.transport.stats(member.id).and(&self.writes.state.outbox.stats(member.id));
             MemberStatus {
                 member: member.clone(),
                 state,

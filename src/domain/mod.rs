@@ -9,6 +9,7 @@ mod change_ring;
 mod clock;
 mod clock_discipline;
 mod clock_error;
+mod cluster;
 mod cluster_relation;
 mod compaction;
 mod completeness;
@@ -23,7 +24,6 @@ mod fixture;
 mod forget_member;
 mod found;
 mod hints;
-mod home;
 mod horizon;
 mod key;
 mod key_filter;
@@ -57,6 +57,10 @@ pub use clock_discipline::{
     ClockDiscipline, ClockReading, ClockRound, ClockSample, Correction, exclude_joining_members,
 };
 pub use clock_error::ClockError;
+pub use cluster::{
+    Answered, Beat, Health, Home, HomeRole, Placement, Position, Reason, Received, RoleAction,
+    RoleMessage, Situation, Ticket, WaitingLines, time_left,
+};
 pub use cluster_relation::ClusterRelation;
 pub use compaction::LogSizes;
 pub use completeness::Completeness;
@@ -72,7 +76,6 @@ pub use expiry_queue::ExpiryQueue;
 pub use forget_member::{CannotForget, Forgotten};
 pub use found::{Found, KeyType, ReadTarget};
 pub use hints::HintQueue;
-pub use home::{home_nodes, time_left};
 pub use horizon::{Evidence, LATE_NS, MatchingComparison, Proposal, counted, is_proposer};
 pub use key::{InvalidKey, Key, MAX_KEY_BYTES, MAX_MEMBER_BYTES, MAX_STORED_KEY_BYTES, ShareId};
 pub use key_filter::KeyFilter;

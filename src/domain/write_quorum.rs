@@ -70,11 +70,9 @@ impl WriteQuorum {
         }
     }
 
-    /// Whether the write is still pending after the next answer, both if that is an acknowledgement and if it is not.
-    pub fn needs_two_answers(&self) -> bool {
-        let (achieved, outstanding) = (self.achieved(), self.outstanding());
-        !self.required.is_met_by(achieved + 1)
-            && self.required.is_met_by(achieved + outstanding.saturating_sub(1))
+    /// Keeps only the replicas to which the write was sent.
+    pub fn retain(&mut self, was_sent: impl Fn(NodeId) -> bool) {
+        self.replicas.retain(|(node, _)| was_sent(*node));
     }
 
     /// The number of replicas known to hold the entry.
@@ -153,9 +151,6 @@ mod tests {
             let mut failed = machine.clone();
             failed.record_failure(node(i));
             explore(&failed, n, acks, fails | bit, required);
-            let stays_pending =
-                [acked, failed].iter().all(|next| next.progress() == Progress::Pending);
-            assert_eq!(machine.needs_two_answers(), stays_pending);
         }
     }
 

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::domain::{
-    CannotForget, Forgotten, Key, KeyPage, Member, NodeId, QuorumSpec, StopRisk, Timestamp,
+    CannotForget, Forgotten, Home, Key, KeyPage, Member, NodeId, QuorumSpec, StopRisk, Timestamp,
     TraceContext, Value,
 };
 
@@ -69,18 +69,26 @@ pub trait ClientApi: Send + Sync + 'static {
     /// [`KeyPage::fill`].
     async fn list(&self, listing: Listing) -> Result<KeyPage, ClientError>;
 
-    /// Runs a program. One that only reads runs on this node, any other one on the home node.
+    /// Runs a program at the home node.
     async fn run(
         &self,
         program: Arc<dyn Program>,
         options: RequestOptions,
     ) -> Result<ProgramAnswer, ClientError>;
 
-    /// Hands a message to the subscribers of all live members. Returns how many got it, as far as the members say in time.
-    async fn publish(&self, message: Bytes) -> u64;
+    /// Waits until this many other members hold all that the home node has committed. Returns how many do.
+    async fn wait_for_copies(
+        &self,
+        count: u32,
+        options: RequestOptions,
+    ) -> Result<u32, ClientError>;
 
-    /// From this call on, waits for changes of these keys on this node. If several clients wait for a key, each change wakes
-    /// one of them, the first one first.
+    /// Asks [`Programs::answer`](super::Programs::answer) on the other members that are up. Returns the answers that come within
+    /// 250 ms. A member that has let that time pass is not waited for until it answers again.
+    async fn ask_all(&self, question: Bytes) -> Vec<Bytes>;
+
+    /// From this call on, waits until one of these keys exists. The clients of all nodes that wait for a key are woken one after
+    /// the other, the first one first.
     fn wait_for_change(&self, keys: Vec<Key>) -> Box<dyn ChangeWaiter>;
 
     /// Changes of keys on this node, from any source.
@@ -113,6 +121,13 @@ pub trait ClientApi: Send + Sync + 'static {
     /// # Errors
     /// [`ForgetError`]. Nothing was changed.
     async fn forget(&self, member: NodeId) -> Result<Forgotten, ForgetError>;
+
+    /// Moves the role of the home node to this member, or to any other one. No command fails because of it. Returns the new home
+    /// node once it runs commands.
+    ///
+    /// # Errors
+    /// [`FailoverError`].
+    async fn failover(&self, to: Option<NodeId>) -> Result<Home, FailoverError>;
 
     /// Compacts the log. Returns when that is done, however long it takes. Cancel safety: dropping the future
     /// does not stop the compaction.
@@ -161,6 +176,8 @@ pub struct RequestOptions {
     pub condition: Option<WriteCondition>,
     /// For writes of values only: whether the value and the member may be as long as those of a Redis client.
     pub has_redis_limits: bool,
+    /// For programs that only read: whether they may run on the data of this node, which can be a moment old.
+    pub is_local: bool,
     /// The trace that the request belongs to. It is passed on to other nodes and appears in log lines.
     pub trace: Option<TraceContext>,
 }
@@ -298,6 +315,11 @@ pub enum ClientError {
     /// The node has too much to do, such as too many requests in flight. Retry later, or at another node.
     #[error("the node is overloaded: {0}")]
     Overloaded(&'static str),
+    /// There is no home node, or too few members follow it. Retry later, or at another node.
+    #[error(
+        "no home node with enough members answers; nothing was changed; check the cluster with `lally cluster`"
+    )]
+    NoHomeNode,
     /// The node is stopping. Retry at another node.
     #[error("the node is shutting down")]
     ShuttingDown,
@@ -355,6 +377,22 @@ pub enum ForgetError {
     #[error(transparent)]
     Refused(#[from] CannotForget),
     /// This node is starting or stopping. Retry later, or at another node.
+    #[error(transparent)]
+    Unavailable(#[from] ClientError),
+}
+
+/// Why the role of the home node has not moved.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FailoverError {
+    /// There is no such member.
+    #[error("there is no member {0}; `lally cluster` lists the members")]
+    Unknown(NodeId),
+    /// The member, or every member, is not fit for the role.
+    #[error(
+        "the role has not moved: it needs another member that is ready, and has room on its disk and in its memory"
+    )]
+    NoHeir,
+    /// Retry later, or at another node.
     #[error(transparent)]
     Unavailable(#[from] ClientError),
 }

@@ -21,7 +21,7 @@ use crate::domain::StoreStats;
 ///   far the disk may be behind, and it is further behind, `append` MUST fail with
 ///   [`LogError::DurabilityLag`].
 /// * The records of one `append` stay together and in order.
-/// * `append` is not atomic across a crash: a prefix of its records may survive.
+/// * `append` MUST be atomic across a crash: a replay visits all of its records, or none.
 /// * While values are refused with [`LogError::DiskFull`], an `append` without values (only removals and
 ///   clock bounds) MUST still be accepted as long as a reserve lasts, if the disk can hold one. An `append`
 ///   is refused as a whole, and does not make another one fail.
@@ -173,6 +173,11 @@ pub enum LogRecord {
 }
 
 impl LogRecord {
+    /// The entry, if it is a write.
+    pub const fn as_write(&self) -> Option<&KeyedEntry> {
+        if let Self::Write(write) = self { Some(write) } else { None }
+    }
+
     /// Whether it holds a value. Only writes of values do.
     pub const fn holds_value(&self) -> bool {
         match self {

@@ -28,6 +28,8 @@ pub struct NodeMetadata {
     pub generation: u64,
     /// The phase it had reached. A node that never had all the data must join before it serves.
     pub phase: Phase,
+    /// The latest term of a home node that it has agreed to.
+    pub term: u64,
     /// The name of its cluster.
     pub cluster: String,
     /// The other members it knew, including those that have left.

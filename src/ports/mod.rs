@@ -12,12 +12,13 @@
 mod authenticator;
 mod client;
 mod clock;
+mod command;
 mod detector;
-mod home;
 mod hook;
 mod log;
 mod log_level;
 mod metadata;
+mod packet;
 mod peer_stats;
 mod program;
 mod quarantine;
@@ -31,14 +32,12 @@ mod watch;
 
 pub use authenticator::Authenticator;
 pub use client::{
-    Answer, ClientApi, ClientError, Consistency, CopyState, ExpiryCondition, ForgetError, KeyCopy,
-    NoLogLevel, RequestOptions, Verdict, WaitTimes,
+    Answer, ClientApi, ClientError, Consistency, CopyState, ExpiryCondition, FailoverError,
+    ForgetError, KeyCopy, NoLogLevel, RequestOptions, Verdict, WaitTimes,
 };
 pub use clock::Clock;
+pub use command::{Command, CommandResult, HookReport, Refusal, WriteCondition};
 pub use detector::{FailureDetector, LivenessChange};
-pub use home::{
-    HomeAction, HomeAnswer, HomeCall, HookReport, Refusal, SeenEntries, WriteCondition,
-};
 pub use hook::{CallerHooks, DeliveryStats, Effect, Hook, OpKind, Operation, Origin, Veto};
 pub use log::{
     BackupStream, Compacted, LogError, LogRecord, LogStats, OpLog, ReplayVisitor, Replayed,
@@ -46,6 +45,9 @@ pub use log::{
 };
 pub use log_level::{InvalidLogLevel, LogLevel};
 pub use metadata::{MetadataError, MetadataStore, NodeMetadata};
+pub use packet::{
+    Ack, Call, Commit, Exception, Lane, LineMessage, Message, Packet, Relay, Request, Response,
+};
 pub use peer_stats::{ConnectionStats, Holdings, PeerStats, ReplyTimes};
 pub use program::{Program, ProgramAnswer, Programs, Transaction};
 pub use quarantine::{Quarantine, QuarantineError};

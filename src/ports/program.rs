@@ -1,8 +1,7 @@
 //! Programs: reads and writes on any keys that happen at one moment.
 //!
 //! A protocol adapter with commands that the other ports do not have, such as that of Redis, expresses them as programs. The
-//! [home node](crate::domain::home_nodes) carries them out, one after the other. So in a healthy cluster no two that write
-//! see each other half done, whichever nodes their clients use.
+//! [home node](crate::domain::HomeRole) runs them. None sees another one half done, whichever nodes their clients use.
 
 use std::sync::Arc;
 
@@ -16,11 +15,10 @@ use super::{ClientError, Listing, Verdict, WaitTimes};
 pub trait Program: Send + Sync + 'static {
     /// Carries it out, and returns the reply for the client. Either everything that it writes takes effect, or nothing.
     ///
-    /// It must depend on nothing but the data, since it may run again if nothing could be written. All other programs
-    /// wait until it returns.
+    /// It must depend on nothing but the data, since it may run again if nothing could be written.
     fn run(&self, data: &mut dyn Transaction) -> Vec<u8>;
 
-    /// Whether it may write. If not, the node that the client has called can carry it out.
+    /// Whether it may write. If not, it does not wait for the log.
     fn writes(&self) -> bool;
 
     /// About how long it is together with what it removes and returns, in bytes. A long one gets more time.
@@ -28,8 +26,10 @@ pub trait Program: Send + Sync + 'static {
         0
     }
 
-    /// The keys that it names. It may use others, but a node that lacks the newest entries of these fetches them first.
-    fn keys(&self) -> Vec<Key>;
+    /// Whether it may run for long, as a script may. Then no other program that writes runs at the same time.
+    fn is_slow(&self) -> bool {
+        false
+    }
 
     /// The program as bytes for another node (see [`Programs::decode`]).
     fn encode(&self) -> Bytes;
@@ -40,8 +40,14 @@ pub trait Programs: Send + Sync + 'static {
     /// The program that another node has [encoded](Program::encode). `None` if these bytes are none.
     fn decode(&self, program: &Bytes) -> Option<Arc<dyn Program>>;
 
-    /// Hands a message to the clients of this node that have subscribed to it. Returns how many there are.
-    fn deliver(&self, message: &Bytes) -> u64;
+    /// Takes in a message that a program has [published](Transaction::publish). Must not block.
+    fn deliver(&self, message: &Bytes);
+
+    /// The messages that a node needs which has missed earlier ones.
+    fn remembered(&self) -> Vec<Bytes>;
+
+    /// Answers a question of another node (see [`ClientApi::ask_all`](super::ClientApi::ask_all)). Must not block.
+    fn answer(&self, question: &Bytes) -> Bytes;
 }
 
 /// The data, as a program sees it. What it writes it can read at once. Others see it when the log has accepted all of it.
@@ -121,7 +127,7 @@ pub trait Transaction {
     /// Changes when a key that lives expires. `None` means never.
     fn expire(&mut self, key: &Key, until: Option<Timestamp>);
 
-    /// Hands a message to the subscribers of all live members (see [`Programs::deliver`]) if the program takes effect.
+    /// Hands a message to [`Programs::deliver`] on all live members, after the writes, if the program takes effect.
     fn publish(&mut self, message: Bytes);
 
     /// Whether values may still be added.
@@ -138,8 +144,6 @@ pub struct ProgramAnswer {
     pub reply: Bytes,
     /// Whether enough replicas hold what it has written.
     pub verdict: Verdict,
-    /// The key or member that it wrote last, if that is known.
-    pub last_written: Option<Key>,
     /// How long it waited, and for what.
     pub wait_times: WaitTimes,
 }

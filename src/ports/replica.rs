@@ -9,10 +9,7 @@ use crate::domain::{
     KeyedEntry, NodeId, ReadTarget, Summary, Timestamp, TraceContext, Version,
 };
 
-use super::{
-    Announcement, ClientError, HandshakeError, Holdings, HomeAnswer, HomeCall, LogError, Origin,
-    PeerError,
-};
+use super::{Announcement, HandshakeError, Holdings, LogError, Origin, Packet, PeerError};
 
 /// What peers ask of this node. The transport adapter calls it for the requests it receives.
 ///
@@ -42,16 +39,11 @@ pub trait ReplicaApi: Send + Sync + 'static {
         trace: Option<TraceContext>,
     ) -> Result<KeyState, NotJoined>;
 
-    /// Carries out a call as the home node of the data. Dropping the future does not stop it.
-    ///
-    /// # Errors
-    /// Why nothing was done. Another node may be able to do it, unless this is a [`Refusal`](super::Refusal).
-    async fn call(
-        &self,
-        call: HomeCall,
-        caller: Caller,
-        trace: Option<TraceContext>,
-    ) -> Result<HomeAnswer, ClientError>;
+    /// Takes in a packet (see [`PeerTransport::send`](super::PeerTransport::send)). Never waits.
+    fn receive(&self, packet: Packet);
+
+    /// The stream of a peer's [control packets](super::Lane::Control) has ended. That is the first sign that its process has.
+    fn closed(&self, peer: NodeId);
 
     /// The digest of all entries.
     fn digest(&self) -> Digest;
@@ -112,12 +104,14 @@ pub struct ApplyContext {
     pub caller: Caller,
     /// The traces that the writes belong to, each with the index of its write. Writes without a trace are left out.
     pub traces: Vec<(usize, TraceContext)>,
+    /// If they are commits: their [term](super::Commit::term). Other entries are repairs.
+    pub term: Option<u64>,
 }
 
 impl From<Origin> for ApplyContext {
     /// Without a known sender.
     fn from(origin: Origin) -> Self {
-        Self { origin, caller: Caller::default(), traces: Vec::new() }
+        Self { origin, caller: Caller::default(), traces: Vec::new(), term: None }
     }
 }
 

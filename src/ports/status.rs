@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::domain::{Digest, Member, MemberState, MemoryLimit, NodeId, Timestamp};
+use crate::domain::{Digest, Home, Member, MemberState, MemoryLimit, NodeId, Timestamp};
 
 use super::{ConnectionStats, DeliveryStats, LogStats, PeerStats};
 use crate::domain::StoreStats;
@@ -16,6 +16,10 @@ pub struct ClusterStatus {
     pub node: NodeStatus,
     /// The other members, by id.
     pub members: Vec<MemberStatus>,
+    /// The home node, if this node is it or hears it.
+    pub home: Option<Home>,
+    /// The latest term that this node knows.
+    pub term: u64,
     /// Live keys, tombstones and bytes on this node.
     pub store: StoreStats,
     /// Equal on nodes that hold the same data.
@@ -104,8 +108,8 @@ pub struct NodeStats {
     pub hook_drops: u64,
     /// Hook calls that panicked.
     pub hook_panics: u64,
-    /// Writes that wait for their quorum although their clients have disconnected.
-    pub abandoned_writes: u64,
+    /// Commands that wait for those before them to be logged.
+    pub queued_writes: u64,
     /// Connections opened by peers, if the adapter that accepts them counts them.
     pub peer_connections: ConnectionStats,
     /// Reloads of the configuration.

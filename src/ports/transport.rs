@@ -9,10 +9,7 @@ use crate::domain::{
     ReadTarget, Summary, Timestamp, TraceContext,
 };
 
-use super::{
-    ApplyError, Certification, EntryStream, HomeAnswer, HomeCall, LogError, PeerStats, Refusal,
-    WriteReply,
-};
+use super::{ApplyError, Certification, EntryStream, LogError, Packet, PeerStats, WriteReply};
 
 /// The version of the protocol between nodes.
 pub const PROTOCOL_VERSION: u32 = 1;
@@ -32,13 +29,14 @@ pub const PROTOCOL_VERSION: u32 = 1;
 ///   worked SHOULD be used.
 /// * Dropping the future of a call does not take back a request that is already on its way. A request that
 ///   still waits for a connection may remain unsent.
-/// * `write`, `read` and `call` to one peer may overtake each other.
-/// * The trace of a `write`, `read` or `call` SHOULD reach the peer's [`ReplicaApi`](super::ReplicaApi). No call
+/// * Packets MUST arrive at most once, and those of one lane in the order in which they were sent. They SHOULD only be lost
+///   if a connection breaks, or cannot be opened after they were queued. Anything else may overtake each other.
+/// * The trace of a `write` or `read` SHOULD reach the peer's [`ReplicaApi`](super::ReplicaApi). No call
 ///   fails because of its trace.
 #[cfg_attr(test, mockall::automock)]
 #[async_trait]
 pub trait PeerTransport: Send + Sync + 'static {
-    /// Sends an entry to the peer, which merges it in.
+    /// Sends a repair to the peer, which merges it in.
     async fn write(
         &self,
         peer: &Peer,
@@ -54,13 +52,12 @@ pub trait PeerTransport: Send + Sync + 'static {
         call: PeerCall,
     ) -> Result<KeyState, PeerError>;
 
-    /// Asks the peer to carry out a call as the home node. The timeout is longer than that of the call.
-    async fn call(
-        &self,
-        peer: &Peer,
-        call: HomeCall,
-        options: PeerCall,
-    ) -> Result<Result<HomeAnswer, Refusal>, PeerError>;
+    /// Queues a packet for these peers, who get it in [`ReplicaApi::receive`](super::ReplicaApi::receive). Never waits. Returns
+    /// the peers whose queues are full.
+    fn send(&self, peers: &[Peer], packet: &Packet) -> Vec<NodeId>;
+
+    /// Whether the last attempt to connect to this peer has failed, so that a commit would be lost.
+    fn is_unreachable(&self, peer: NodeId) -> bool;
 
     /// All current addresses of `HOST:PORT`. The host is an IPv4 address, an `[IPv6]` address or a DNS name,
     /// which several nodes may share. A name that does not resolve is returned unchanged, and a call to it

@@ -102,12 +102,8 @@ pub struct Changes {
 /// list.
 #[async_trait]
 pub trait ChangeWaiter: Send + 'static {
-    /// Returns after the next change, or at once if there was one since the last call. If this is dropped afterwards
-    /// without another call or [`done`](Self::done), the change goes to the next client that waits. Cancel safe.
+    /// Returns when it is the turn of this client. The turn ends with the next call, or when this is dropped. Cancel safe.
     async fn next(&mut self);
-
-    /// The client has dealt with the change.
-    fn done(&mut self);
 }
 
 /// Changes as they happen.

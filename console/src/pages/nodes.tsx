@@ -3,7 +3,7 @@ import { type OtherMember, type Setting, call, hasToken, send } from "../api";
 import { duration, number, size } from "../bytes";
 import { nameOf, trouble } from "../health";
 import { value } from "../metrics";
-import { Dialog, Failure, State, useLoad, useTask } from "../parts";
+import { Dialog, Failure, HomeNode, MemberRole, State, useLoad, useTask } from "../parts";
 import { type Status, sampleNow, useStatus } from "../status";
 import { StopCheck } from "./overview";
 
@@ -19,6 +19,7 @@ export function Nodes({ id }: { id: string | undefined }) {
   return (
     <>
       <h1>Nodes</h1>
+      <HomeNode cluster={cluster} />
       <nav class="tabs" aria-label="Members">
         {[cluster.node, ...cluster.members].map((node) => (
           <a key={node.id} href={`#/nodes/${node.id}`} aria-current={node.id === shownId ? "page" : undefined}>
@@ -40,6 +41,7 @@ function Other({ member, status }: { member: OtherMember; status: Status }) {
       <h2>{nameOf(member)}</h2>
       <dl class="facts">
         <dt>State</dt><dd><State member={member} /> {what && <>This member {what}.</>}</dd>
+        {member.state !== "left" && <><dt>Role</dt><dd><MemberRole member={member} /></dd></>}
         <dt>Id</dt><dd><code>{member.id}</code></dd>
         <dt>Address for nodes</dt><dd>{member.grpc_addr}</dd>
         <dt>Version</dt><dd>{member.version ?? "unknown"}</dd>
@@ -85,6 +87,7 @@ function ThisNode({ status }: { status: Status }) {
       <h2>{status.cluster!.node.http_addr} <span class="muted">this node</span></h2>
       <dl class="facts">
         <dt>State</dt><dd><State member={status.cluster!.node} /> {status.notReady}</dd>
+        <dt>Role</dt><dd><MemberRole member={status.cluster!.node} /></dd>
         <dt>Id</dt><dd><code>{status.cluster!.node.id}</code></dd>
         <dt>Address for nodes</dt><dd>{status.cluster!.node.grpc_addr}</dd>
         <dt>Version</dt><dd>{status.cluster!.node.version}</dd>

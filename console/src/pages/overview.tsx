@@ -4,7 +4,7 @@ import { counted, duration, number, size } from "../bytes";
 import { Chart } from "../chart";
 import { health, trouble } from "../health";
 import { CALLS, value } from "../metrics";
-import { Banner, Boundary, State } from "../parts";
+import { Banner, Boundary, HomeNode, MemberRole, State } from "../parts";
 import { type Status, memoryShare, useStatus } from "../status";
 
 const perSecond = (rate: number) => (rate < 10 ? `${Math.round(10 * rate) / 10}/s` : `${number(Math.round(rate))}/s`);
@@ -51,11 +51,12 @@ function Members({ status }: { status: Status }) {
   return (
     <section>
       <h2>Members</h2>
+      <HomeNode cluster={cluster} />
       <div class="scroll" tabIndex={0} role="region" aria-label="Members">
         <table>
           <thead>
             <tr>
-              {["Member", "State", "Data", "Keys", "Memory", "Clock", "Version"].map((title) => (
+              {["Member", "State", "Role", "Data", "Keys", "Memory", "Clock", "Version"].map((title) => (
                 <th key={title} scope="col">{title}</th>
               ))}
             </tr>
@@ -66,6 +67,7 @@ function Members({ status }: { status: Status }) {
                 <a href={`#/nodes/${cluster.node.id}`}>{cluster.node.http_addr}</a> <span class="muted">this node</span>
               </th>
               <td><State member={cluster.node} /></td>
+              <td><MemberRole member={cluster.node} /></td>
               <td>{status.notReady ? "not ready" : "up to date"}</td>
               <td>{number(cluster.keys)}</td>
               <td>{cluster.node.memory_bytes === null ? missing : size(cluster.node.memory_bytes)}</td>
@@ -76,6 +78,7 @@ function Members({ status }: { status: Status }) {
               <tr key={member.id} class={trouble(member) ? "behind" : ""}>
                 <th scope="row"><a href={`#/nodes/${member.id}`}>{member.http_addr}</a></th>
                 <td><State member={member} /></td>
+                <td>{member.state === "left" ? missing : <MemberRole member={member} />}</td>
                 <td>{member.state === "left" ? missing : member.in_sync ? "up to date" : behind(member)}</td>
                 <td>{member.keys === null ? missing : number(member.keys)}</td>
                 <td>{member.memory_bytes === null ? missing : size(member.memory_bytes)}</td>

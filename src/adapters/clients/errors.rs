@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::domain::CannotForget;
-use crate::ports::{ClientError, ForgetError, Refusal};
+use crate::ports::{ClientError, FailoverError, ForgetError, Refusal};
 
 /// The `code` of an error response. The counters in `metrics` have the same order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl ApiError {
 impl From<ClientError> for ApiError {
     fn from(error: ClientError) -> Self {
         let code = match &error {
-            ClientError::NotReady(_) => Code::NotReady,
+            ClientError::NotReady(_) | ClientError::NoHomeNode => Code::NotReady,
             ClientError::Overloaded(_) => Code::Overloaded,
             ClientError::ShuttingDown => Code::ShuttingDown,
             ClientError::TooLarge { .. } => Code::TooLarge,
@@ -118,6 +118,16 @@ impl From<ClientError> for ApiError {
             },
         };
         Self::new(code, error.to_string())
+    }
+}
+
+impl From<FailoverError> for ApiError {
+    fn from(error: FailoverError) -> Self {
+        match error {
+            FailoverError::Unavailable(error) => error.into(),
+            FailoverError::Unknown(_) => Self::new(Code::NotFound, error.to_string()),
+            FailoverError::NoHeir => Self::new(Code::Conflict, error.to_string()),
+        }
     }
 }
 

@@ -55,6 +55,8 @@ pub struct ClientOptions {
     pub batch_responses: bool,
     /// Whether the web console is served.
     pub console: bool,
+    /// Whether Redis clients read the data of this node, as after `READONLY`.
+    pub local_reads: bool,
 }
 
 impl Default for ClientOptions {
@@ -75,6 +77,7 @@ impl Default for ClientOptions {
             drain: Duration::from_secs(5),
             batch_responses: true,
             console: true,
+            local_reads: false,
         }
     }
 }

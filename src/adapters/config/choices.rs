@@ -62,6 +62,14 @@ pub(super) fn log_format(value: &Value) -> Result<LogFormat, ValueError> {
     }
 }
 
+pub(super) fn is_local(value: &Value) -> Result<bool, ValueError> {
+    match value_parsers::text(value)? {
+        "home" => Ok(false),
+        "local" => Ok(true),
+        other => Err(format!("{} is not a place to read", value_parsers::quoted(other))),
+    }
+}
+
 pub(super) fn redis_port(value: &Value) -> Result<RedisPort, ValueError> {
     match value {
         Value::String(_, text) if text == "off" => Ok(RedisPort::Off),

@@ -58,10 +58,12 @@ fn heading(key: &KeySpec) -> &'static str {
         "http_port" | "grpc_port" | "redis_port" | "bind" | "advertise_addr" | "seed_node"
         | "cluster_name" => "Addresses and cluster",
         "data_dir" | "fsync" | "fresh" | "replay_log" | "recover_from_peers" => "Data and log",
-        "read_quorum" | "write_quorum" | "request_timeout" => "Requests",
-        "max_clock_drift" | "anti_entropy_interval" | "tombstone_grace" | "max_absence" => {
-            "Between nodes"
-        }
+        "read_quorum" | "write_quorum" | "request_timeout" | "redis_reads" => "Requests",
+        "failover_timeout"
+        | "max_clock_drift"
+        | "anti_entropy_interval"
+        | "tombstone_grace"
+        | "max_absence" => "Between nodes",
         "tokens" | "metrics_need_token" | "allowed_origins" | "console" | "insecure" => "Security",
         name if name.contains("_tls_") => "Security",
         name if name.starts_with("max_") || name.ends_with("_timeout") => "Limits",

@@ -67,7 +67,7 @@ macro_rules! key {
 
 /// Every key, in the order of the help.
 #[rustfmt::skip]
-pub(super) const KEYS: [KeySpec; 55] = [
+pub(super) const KEYS: [KeySpec; 57] = [
     key!("fresh", "fresh", Switch, "BOOL", Some("false"),
         "Start with an empty log; the old one is moved aside, never deleted",
         "true or false"),
@@ -137,6 +137,12 @@ pub(super) const KEYS: [KeySpec; 55] = [
     key!("max_clock_drift", "max-clock-drift", Text, "DURATION", Some("500ms"),
         "Maximum clock drift between nodes; versions further in the future are refused",
         "a duration from 1ms to 1h, such as 500ms"),
+    key!("failover_timeout", "failover-timeout", Text, "DURATION", Some("1s"),
+        "How long the home node may be silent before another member takes its role; use the same on all nodes",
+        "a duration from 100ms to 60s, such as 1s"),
+    key!("redis_reads", "redis-reads", Text, "PLACE", Some("home"),
+        "Where Redis clients read: 'home' sees every earlier write, 'local' can be a moment old",
+        "home or local"),
     key!("hooks", "hooks", List, "NAME", None,
         "Hooks to turn on: 'audit'; can be repeated, or a comma-separated list",
         "hook names, separated by commas (YAML: or a list); the known hooks are: audit"),

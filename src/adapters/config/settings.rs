@@ -10,7 +10,9 @@ use figment::{Figment, Profile};
 
 use crate::domain::{MAX_VALUE_BYTES, QuorumSpec};
 
-use super::choices::{Fsync, LogFormat, RedisPort, fsync, log_format, quorum, redis_port};
+use super::choices::{
+    Fsync, LogFormat, RedisPort, fsync, is_local, log_format, quorum, redis_port,
+};
 use super::errors::Mistake;
 use super::hooks::{self as hook_sections, PolicyRuleConfig, WebhookConfig};
 use super::keys::{KNOWN_HOOKS, KeySpec};
@@ -88,6 +90,10 @@ pub struct Config {
     pub max_memory: Option<u64>,
     /// How far in the future a version may be.
     pub max_clock_drift: Duration,
+    /// How long the home node may be silent.
+    pub failover_timeout: Duration,
+    /// Whether Redis clients read the data of this node.
+    pub has_local_redis_reads: bool,
     /// Names from [`KNOWN_HOOKS`], without duplicates.
     pub hooks: Vec<String>,
     /// Rules that refuse operations, in the order in which they are checked.
@@ -170,6 +176,8 @@ impl Config {
             max_body_bytes: max_body_bytes.unwrap_or(default_body_bytes),
             max_memory,
             max_clock_drift: from.required("max_clock_drift", |v| duration(v, 1, 3_600_000))?,
+            failover_timeout: from.required("failover_timeout", |v| duration(v, 100, 60_000))?,
+            has_local_redis_reads: from.required("redis_reads", is_local)?,
             hooks: from.optional("hooks", hooks)?.unwrap_or_default(),
             policy: from.optional("policy", hook_sections::policy)?.unwrap_or_default(),
             webhooks: from.optional("webhooks", hook_sections::webhooks)?.unwrap_or_default(),

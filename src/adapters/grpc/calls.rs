@@ -282,7 +282,6 @@ fn size(kind: &request::Kind) -> usize {
         + match kind {
             request::Kind::Write(entry) => entry.encoded_len(),
             request::Kind::Read(read) => read.key.len(),
-            request::Kind::Call(call) => call.encoded_len(),
         }
 }
 

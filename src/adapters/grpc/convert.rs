@@ -120,9 +120,7 @@ pub(super) fn reply_from_wire(reply: wire::reply::Kind) -> Result<WriteReply, Pe
             Ok(WriteReply::Superseded { by: version(by.timestamp, by.node) })
         }
         wire::reply::Kind::Rejected(why) => Err(PeerError::Rejected(why)),
-        wire::reply::Kind::Copy(_) | wire::reply::Kind::Called(_) => {
-            Err(Malformed::from("unexpected reply to a write").into())
-        }
+        wire::reply::Kind::Copy(_) => Err(Malformed::from("unexpected reply to a write").into()),
     }
 }
 
@@ -362,7 +360,7 @@ const fn version(timestamp: u64, node: u64) -> Version {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::grpc::convert_calls::call_from_wire;
+    use crate::adapters::grpc::convert_packets::decode_packet;
     use crate::adapters::grpc::convert_reads::{copy_from_wire, target_from_wire, target_to_wire};
     use proptest::prelude::{ProptestConfig, any, prop_assert_eq, proptest};
     use prost::Message;
@@ -390,11 +388,11 @@ mod tests {
                     match request.kind {
                         Some(wire::request::Kind::Write(entry)) => drop(keyed_from_wire(&entry)),
                         Some(wire::request::Kind::Read(read)) => drop(target_from_wire(&read)),
-                        Some(wire::request::Kind::Call(call)) => drop(call_from_wire(*call)),
                         None => {}
                     }
                 }
             }
+            drop(decode_packet(bytes.clone().into()));
             if let Ok(batch) = wire::ReplyBatch::decode(bytes.as_slice()) {
                 for kind in batch.replies.into_iter().filter_map(|reply| reply.kind) {
                     drop(reply_from_wire(kind.clone()));

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::vec;
 
-use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use prost::Message;
@@ -22,19 +21,15 @@ use tokio_util::task::TaskTracker;
 use tonic::{Status, Streaming};
 
 use crate::domain::{NodeId, ReadTarget, TraceContext};
-use crate::ports::{ApplyContext, Caller, ClientError, HomeCall, Origin, ReplicaApi};
+use crate::ports::{ApplyContext, Caller, Origin, ReplicaApi};
 
 use super::convert::{keyed_from_wire, reply_to_wire};
-use super::convert_calls::{answer_to_wire, call_from_wire};
 use super::convert_reads::{copy_to_wire, target_from_wire};
 use super::fragments::{BATCH_BYTES, Reassembly, split};
 use super::wire::{Reply, ReplyBatch, RequestBatch, reply, request};
 
 /// How many batches of a stream may wait for the log at a time. The stream is not read further until one is done.
 const BATCHES_AT_A_TIME: usize = 64;
-
-/// The same for calls to the home node.
-const CALLS_AT_A_TIME: usize = 4_096;
 
 /// The requests of one stream, and their replies.
 pub(crate) struct DataServer {
@@ -49,8 +44,6 @@ pub(crate) struct DataServer {
     /// Resolves when no more requests may be read.
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
     applying: FuturesUnordered<JoinHandle<Vec<Reply>>>,
-    /// Calls that this node carries out as the home node.
-    calling: FuturesUnordered<BoxFuture<'static, Reply>>,
     /// Replies to send. `next` goes first.
     next: Option<Reply>,
     replies: VecDeque<Reply>,
@@ -90,7 +83,6 @@ impl DataServer {
             tasks,
             stop: Box::pin(stop.cancelled_owned()),
             applying: FuturesUnordered::new(),
-            calling: FuturesUnordered::new(),
             next: None,
             replies: VecDeque::new(),
             asked: VecDeque::new(),
@@ -116,20 +108,12 @@ impl DataServer {
                 self.parts = split(batch).into_iter();
                 continue;
             }
-            let has_room =
-                self.applying.len() < BATCHES_AT_A_TIME && self.calling.len() < CALLS_AT_A_TIME;
+            let has_room = self.applying.len() < BATCHES_AT_A_TIME;
             let takes_more = self.requests.is_some() && has_room;
             tokio::select! {
                 biased;
                 Some(applied) = self.applying.next() => {
                     self.replies.extend(applied.into_iter().flatten());
-                }
-                Some(reply) = self.calling.next() => {
-                    self.replies.push_back(reply);
-                    // Others are often ready at the same time.
-                    while let Some(Some(reply)) = self.calling.next().now_or_never() {
-                        self.replies.push_back(reply);
-                    }
                 }
                 // Requests that were already read are still answered.
                 () = &mut self.stop, if self.requests.is_some() => self.requests = None,
@@ -205,13 +189,6 @@ impl DataServer {
                     Ok(target) => Kind::Read(target),
                     Err(malformed) => Kind::Malformed(malformed.0),
                 },
-                Some(request::Kind::Call(call)) => match call_from_wire(*call) {
-                    Ok(call) => {
-                        self.begin_call(id, call, trace);
-                        continue;
-                    }
-                    Err(malformed) => Kind::Malformed(malformed.0),
-                },
                 None => Kind::Malformed("unknown request type".into()),
             };
             self.asked.push_back(PendingRead { id, kind, trace, received });
@@ -222,7 +199,7 @@ impl DataServer {
         let (replica, caller) = (Arc::clone(&self.replica), self.caller);
         let applying = AssertUnwindSafe(async move {
             let caller = Caller { node: caller, waited: received.elapsed() };
-            let asked = ApplyContext { origin: Origin::Replica, caller, traces };
+            let asked = ApplyContext { origin: Origin::Replica, caller, traces, term: None };
             let replies = replica.apply(writes, asked).await;
             let numbered = ids.into_iter().zip(replies);
             numbered.map(|(id, reply)| Reply { id, kind: Some(reply_to_wire(reply)) }).collect()
@@ -236,23 +213,6 @@ impl DataServer {
             None => self.applying.push(self.tasks.spawn(applying)),
         }
         Ok(())
-    }
-}
-
-impl DataServer {
-    fn begin_call(&self, id: u64, call: HomeCall, trace: Option<TraceContext>) {
-        let (replica, caller) = (Arc::clone(&self.replica), self.caller);
-        self.calling.push(Box::pin(async move {
-            let caller = Caller { node: caller, waited: Duration::ZERO };
-            let kind = match replica.call(call, caller, trace).await {
-                Ok(answer) => reply::Kind::Called(answer_to_wire(Ok(answer)).into()),
-                Err(ClientError::Refused(refusal)) => {
-                    reply::Kind::Called(answer_to_wire(Err(refusal)).into())
-                }
-                Err(error) => reply::Kind::Rejected(error.to_string()),
-            };
-            Reply { id, kind: Some(kind) }
-        }));
     }
 }
 

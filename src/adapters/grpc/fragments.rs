@@ -7,9 +7,11 @@
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 
-use crate::ports::HomeCall;
+use crate::ports::Packet;
 
-use super::wire::{Chunk, Entry, FetchRequest, Fragment, ReplyBatch, RequestBatch, SummaryChunk};
+use super::wire::{
+    Chunk, Entry, FetchRequest, Fragment, Packets, ReplyBatch, RequestBatch, SummaryChunk,
+};
 
 /// Maximum size of a message on the wire, in bytes. Set on both ends of every call.
 pub(super) const MAX_MESSAGE_BYTES: usize = 1 << 20;
@@ -20,8 +22,8 @@ pub(super) const BATCH_BYTES: usize = 512 * 1_024;
 /// Parts of bulk transfers are small, so that the receiver sees progress even over a slow link.
 const BULK_PART_BYTES: usize = 64 * 1_024;
 
-/// Maximum size of a message before it is cut: the longest call, and what may be in a batch before it.
-const MAX_WHOLE_BYTES: usize = HomeCall::MAX_BYTES + MAX_MESSAGE_BYTES;
+/// Maximum size of a message before it is cut: the longest packet, and what may be in a batch before it.
+const MAX_WHOLE_BYTES: usize = Packet::MAX_BYTES + MAX_MESSAGE_BYTES;
 
 /// A message that can be sent in parts.
 pub(super) trait Fragmented: Message + Default {
@@ -53,6 +55,7 @@ macro_rules! fragmented {
 
 fragmented!(RequestBatch, BATCH_BYTES);
 fragmented!(ReplyBatch, BATCH_BYTES);
+fragmented!(Packets, BATCH_BYTES);
 fragmented!(FetchRequest, BATCH_BYTES);
 fragmented!(Chunk, BULK_PART_BYTES);
 fragmented!(SummaryChunk, BULK_PART_BYTES);

@@ -29,13 +29,13 @@ use super::handshake::{Handshake, error};
 use super::wire::{ReplyBatch, RequestBatch, request};
 
 /// The timeout for opening a stream.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(50);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// How long the link tries to reconnect to an unreachable peer that nobody calls.
-const UNUSED_PEER_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const UNUSED_PEER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A stream to a peer that reconnects when it breaks.
 pub(super) struct Link {

@@ -1,4 +1,4 @@
-//! `Links`: reads, writes and calls at one peer. They travel separately, so that a slow disk there does not delay reads.
+//! `Links`: reads and repairs at one peer. They travel separately, so that a slow disk there does not delay reads.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use super::link::Link;
 
 pub(super) struct Links {
     addr: String,
+    /// The connection, which packets use, too.
+    pub(super) channel: Channel,
     pub(super) reads: Link,
     pub(super) writes: Link,
-    /// For the home node.
-    pub(super) calls: Link,
 }
 
 impl Links {
@@ -26,14 +26,17 @@ impl Links {
         channel: &Channel,
         handshake: &Handshake,
         random: &mut StdRng,
-    ) -> (Self, [impl Future<Output = ()> + Send + 'static; 3]) {
+    ) -> (Self, [impl Future<Output = ()> + Send + 'static; 2]) {
         let mut open = || {
             let mut random = StdRng::seed_from_u64(random.random());
             let jitter = move |time: Duration| time.mul_f64(random.random_range(0.5..1.0));
             Link::new(peer.id, channel.clone(), handshake.clone(), jitter)
         };
-        let ((reads, reading), (writes, writing), (calls, calling)) = (open(), open(), open());
-        (Self { addr: peer.addr.clone(), reads, writes, calls }, [reading, writing, calling])
+        let ((reads, reading), (writes, writing)) = (open(), open());
+        (
+            Self { addr: peer.addr.clone(), channel: channel.clone(), reads, writes },
+            [reading, writing],
+        )
     }
 
     pub(super) fn addr(&self) -> &str {
@@ -42,7 +45,7 @@ impl Links {
 
     /// Whether these links are usable for this peer.
     pub(super) fn connects_to(&self, peer: &Peer) -> bool {
-        let links = [&self.reads, &self.writes, &self.calls];
+        let links = [&self.reads, &self.writes];
         self.addr == peer.addr && links.iter().all(|link| !link.is_closed())
     }
 
@@ -50,7 +53,6 @@ impl Links {
     pub(super) fn reconnect_now(&self) {
         self.reads.reconnect_now();
         self.writes.reconnect_now();
-        self.calls.reconnect_now();
     }
 
     pub(super) fn stats(&self) -> PeerStats {

@@ -1,7 +1,7 @@
 //! Communication between nodes over gRPC (`lally.v1`).
 //!
 //! * `peers` calls other nodes. It has three connections to each: one for reads and writes (`links`), one for control
-//!   calls and gossip, and one for bulk transfers, which therefore never delay the others.
+//!   calls, gossip and heartbeats, and one for bulk transfers, which therefore never delay the others.
 //! * `server` answers other nodes. `data_server` handles their reads and writes.
 //! * `dial` opens connections, by default over `tcp`. `connections` accepts them.
 //! * `handshake`, `convert` and `fragments` define the messages. `wire` is generated.
@@ -12,7 +12,7 @@ mod calls;
 mod chunk_stream;
 mod connections;
 mod convert;
-mod convert_calls;
+mod convert_packets;
 mod convert_reads;
 mod data_server;
 mod dial;
@@ -23,6 +23,7 @@ mod last_addresses;
 mod link;
 mod links;
 mod options;
+mod packet_link;
 mod peers;
 mod server;
 mod streams;

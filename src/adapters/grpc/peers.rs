@@ -1,11 +1,12 @@
 //! `GrpcPeers`: calls other nodes over gRPC.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -22,8 +23,8 @@ use crate::domain::{
     Summary,
 };
 use crate::ports::{
-    Announcement, Certification, EntryStream, Holdings, HomeAnswer, HomeCall, Peer, PeerCall,
-    PeerError, PeerStats, PeerTransport, Refusal, WriteReply,
+    Announcement, Certification, EntryStream, Holdings, Lane, Message, Packet, Peer, PeerCall,
+    PeerError, PeerStats, PeerTransport, WriteReply,
 };
 
 use super::chunk_stream::ChunkStream;
@@ -31,14 +32,15 @@ use super::convert::{
     announcement_from_wire, announcement_to_wire, certification_to_wire, clocks_from_wire,
     digests_from_wire, keyed_to_wire, keys_to_wire, level_to_wire, reply_from_wire,
 };
-use super::convert_calls::{answer_from_wire, call_to_wire};
+use super::convert_packets::encode_packet;
 use super::convert_reads::{copy_from_wire, target_to_wire};
 use super::dial::{Dial, client};
-use super::fragments::{pack, split};
+use super::fragments::{BATCH_BYTES, pack, split};
 use super::gossip::{GOSSIP_QUEUE, send_gossip};
 use super::handshake::{Handshake, error};
 use super::links::Links;
 use super::options::GrpcOptions;
+use super::packet_link::PacketLink;
 use super::wire::{DigestReply, DigestRequest, GossipPacket, PullRequest, request};
 
 /// The timeout for the beginning of a pull.
@@ -50,6 +52,8 @@ pub struct GrpcPeers {
     dial: Dial,
     /// Read for every call. Replaced when a peer appears or moves.
     links: ArcSwap<HashMap<NodeId, Arc<Links>, RandomState>>,
+    /// The lanes of packets, each with the address of its peer.
+    lanes: Mutex<BTreeMap<(NodeId, Lane), (String, PacketLink)>>,
     places: Mutex<ChannelPool>,
     /// How much data each peer holds, as it said last.
     holdings: Mutex<HashMap<NodeId, Holdings>>,
@@ -81,6 +85,7 @@ impl GrpcPeers {
             handshake: Handshake { cluster: options.cluster, me: options.me },
             dial: options.dial,
             links: ArcSwap::default(),
+            lanes: Mutex::default(),
             places: Mutex::new(ChannelPool { by_addr: HashMap::new(), random }),
             holdings: Mutex::default(),
             calls: TaskTracker::new(),
@@ -141,7 +146,42 @@ impl GrpcPeers {
         Ok(place)
     }
 
+    /// Queues a packet, on a new link if the peer has appeared or moved. Returns whether there was room.
+    fn send_to(
+        &self,
+        peer: &Peer,
+        lane: Lane,
+        packet: Bytes,
+        is_commit: bool,
+    ) -> Result<bool, PeerError> {
+        let mut lanes = self.lanes.lock();
+        if let Some((_, link)) = lanes
+            .get(&(peer.id, lane))
+            .filter(|(addr, link)| *addr == peer.addr && !link.has_ended())
+        {
+            return Ok(link.send(packet, is_commit));
+        }
+        let _call = self.begin()?;
+        if lanes.get(&(peer.id, lane)).is_some_and(|(_, link)| link.has_ended())
+            && lane == Lane::Control
+        {
+            self.drop_channels(&peer.addr);
+        }
+        let channel = if lane == Lane::Control {
+            self.place(&peer.addr)?.control
+        } else {
+            self.links(peer)?.channel.clone()
+        };
+        let (link, work) = PacketLink::new(peer.id, channel, self.handshake.clone());
+        // It ends by itself, after its last packets.
+        self.tasks.spawn(work);
+        let is_queued = link.send(packet, is_commit);
+        lanes.insert((peer.id, lane), (peer.addr.clone(), link));
+        Ok(is_queued)
+    }
+
     fn reconnect_now(&self, peer: NodeId) {
+        self.lanes.lock().range(lanes_of(peer)).for_each(|(_, (_, link))| link.reconnect_now());
         if let Some(links) = self.links.load().get(&peer) {
             links.reconnect_now();
         }
@@ -205,21 +245,24 @@ impl PeerTransport for GrpcPeers {
         links.writes.counted(reply.await.and_then(reply_from_wire))
     }
 
-    async fn call(
-        &self,
-        peer: &Peer,
-        call: HomeCall,
-        options: PeerCall,
-    ) -> Result<Result<HomeAnswer, Refusal>, PeerError> {
-        let _call = self.begin()?;
-        let request = request::Kind::Call(call_to_wire(&call).into());
-        if request.encoded_len() > HomeCall::MAX_BYTES {
-            // The peer would close the stream, with the calls of all other clients.
-            return Ok(Err(Refusal::TooLong));
-        }
-        let links = self.links(peer)?;
-        let link = &links.calls;
-        link.counted(link.call(request, options).await.and_then(answer_from_wire))
+    fn send(&self, peers: &[Peer], packet: &Packet) -> Vec<NodeId> {
+        let (bytes, is_commit) = (
+            encode_packet(packet),
+            matches!(packet.message, Message::Commit(_) | Message::Deliver(..)),
+        );
+        // The peer would close the stream, with the packets of all other clients.
+        let fits = bytes.len() <= Packet::MAX_BYTES + (BATCH_BYTES >> 1);
+        let is_refused = |peer: &&Peer| {
+            !fits || self.send_to(peer, packet.lane, bytes.clone(), is_commit) != Ok(true)
+        };
+        peers.iter().filter(is_refused).map(|peer| peer.id).collect()
+    }
+
+    fn is_unreachable(&self, peer: NodeId) -> bool {
+        self.lanes
+            .lock()
+            .get(&(peer, Lane::Writes))
+            .is_some_and(|(_, link)| link.is_down() && !link.has_ended())
     }
 
     async fn read(
@@ -360,10 +403,17 @@ impl PeerTransport for GrpcPeers {
     fn stats(&self, peer: NodeId) -> PeerStats {
         let links = self.links.load();
         let stats = links.get(&peer).map(|links| links.stats()).unwrap_or_default();
-        PeerStats { holdings: self.holdings.lock().get(&peer).copied(), ..stats }
+        let packets: u64 =
+            self.lanes.lock().range(lanes_of(peer)).map(|(_, (_, link))| link.queued()).sum();
+        PeerStats {
+            holdings: self.holdings.lock().get(&peer).copied(),
+            queued: stats.queued + packets,
+            ..stats
+        }
     }
 
     fn release(&self, peer: &Peer) {
+        self.lanes.lock().retain(|(id, _), _| *id != peer.id);
         let mut places = self.places.lock();
         let mut links = HashMap::clone(&self.links.load());
         // The tasks end when the last caller drops the links.
@@ -377,6 +427,7 @@ impl PeerTransport for GrpcPeers {
 
     async fn close(&self) {
         self.calls.close();
+        self.lanes.lock().clear();
         // Also if the caller is cancelled.
         let stop = self.stop.clone().drop_guard();
         self.calls.wait().await;
@@ -386,6 +437,10 @@ impl PeerTransport for GrpcPeers {
         self.links.store(Arc::default());
         self.places.lock().by_addr.clear();
     }
+}
+
+const fn lanes_of(peer: NodeId) -> std::ops::RangeInclusive<(NodeId, Lane)> {
+    (peer, Lane::Control)..=(peer, Lane::Writes)
 }
 
 fn stopping() -> PeerError {

@@ -18,7 +18,8 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::domain::DigestLevel;
 use crate::domain::NodeId;
 use crate::ports::{
-    ApplyError, ConnectionStats, EntryChunk, EntryStream, Holdings, LogError, Origin, ReplicaApi,
+    ApplyError, ConnectionStats, EntryChunk, EntryStream, Holdings, Lane, LogError, Origin,
+    ReplicaApi,
 };
 
 use super::connections::{Counts, accepted, upgraded};
@@ -27,6 +28,7 @@ use super::convert::{
     chunk_from_wire, chunk_to_wire, clocks_to_wire, keys_from_wire, level_from_wire,
     summaries_to_wire,
 };
+use super::convert_packets::decode_packet;
 use super::data_server::DataServer;
 use super::dial::{ByteStream, Upgrade};
 use super::fragments::{Fragmented, MAX_MESSAGE_BYTES, Reassembly};
@@ -35,8 +37,8 @@ use super::streams::send_chunks;
 use super::wire::peer_server::{Peer, PeerServer};
 use super::wire::{
     Announcement, Chunk, DigestReply, DigestRequest, FenceReply, FenceRequest, FetchRequest,
-    GossipEnd, GossipPacket, LevelDigestsReply, LevelDigestsRequest, PullRequest, PushReply,
-    ReplyBatch, RequestBatch, SummaryChunk,
+    GossipEnd, GossipPacket, LevelDigestsReply, LevelDigestsRequest, Packets, PullRequest,
+    PushReply, ReplyBatch, RequestBatch, SummaryChunk,
 };
 
 /// How many streams of a client this server may reset because of errors before it closes the connection
@@ -200,6 +202,33 @@ impl Service {
     }
 }
 
+/// Tells the replica when a stream of control packets ends, however it does.
+struct ControlStream(Arc<dyn ReplicaApi>, Option<NodeId>);
+
+impl Drop for ControlStream {
+    fn drop(&mut self) {
+        self.1.into_iter().for_each(|peer| self.0.closed(peer));
+    }
+}
+
+async fn receive_packets(
+    replica: Arc<dyn ReplicaApi>,
+    mut messages: Streaming<Packets>,
+) -> Result<(), Status> {
+    let (mut stream, mut reassembly) = (ControlStream(replica, None), Reassembly::default());
+    while let Some(part) = messages.next().await {
+        let message = reassembly.accept(part?).map_err(Status::invalid_argument)?;
+        for bytes in message.into_iter().flat_map(|message| message.packets) {
+            let packet = decode_packet(bytes)?;
+            if (packet.lane, packet.relay) == (Lane::Control, crate::ports::Relay::None) {
+                stream.1 = Some(packet.from);
+            }
+            stream.0.receive(packet);
+        }
+    }
+    Ok(())
+}
+
 #[async_trait]
 impl Peer for Service {
     async fn announce(
@@ -246,6 +275,26 @@ impl Peer for Service {
         let answers =
             DataServer::new(replica, from, request.into_inner(), tasks, self.stop.clone());
         Ok(Response::new(Box::pin(answers.into_stream())))
+    }
+
+    type SendStream = BoxStream<Packets>;
+
+    async fn send(
+        &self,
+        request: Request<Streaming<Packets>>,
+    ) -> Result<Response<Self::SendStream>, Status> {
+        self.handshake.check(request.metadata())?;
+        let (replica, stop) = (Arc::clone(&self.replica), self.stop.clone());
+        // The response drives the work, so that there is no task between the connection and the replica.
+        let receiving = async move {
+            let received = stop
+                .run_until_cancelled_owned(receive_packets(replica, request.into_inner()))
+                .await;
+            received.and_then(Result::err).map(Err)
+        };
+        Ok(Response::new(Box::pin(
+            futures_util::stream::once(receiving).filter_map(std::future::ready),
+        )))
     }
 
     async fn digest(

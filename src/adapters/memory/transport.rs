@@ -4,26 +4,30 @@
 //! as with an unplugged cable; a node that is gone, where calls fail at once, as with a closed port; and slow streams
 //! of entries. Faults also affect streams that have already begun.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::domain::{
     BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, NodeId, ReadTarget,
     Summary,
 };
 use crate::ports::{
-    Announcement, ApplyContext, ApplyError, Caller, Certification, ClientError, EntryChunk,
-    EntryStream, HandshakeError, HomeAnswer, HomeCall, Origin, Peer, PeerCall, PeerError,
-    PeerStats, PeerTransport, Refusal, ReplicaApi, WriteReply,
+    Announcement, ApplyContext, ApplyError, Caller, Certification, EntryChunk, EntryStream,
+    HandshakeError, Origin, Packet, Peer, PeerCall, PeerError, PeerStats, PeerTransport,
+    ReplicaApi, WriteReply,
 };
 
 /// The timeout for the beginning of a stream.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How many packets may be on their way from one node to another.
+const MAX_PACKETS: usize = 65_536;
 
 /// The nodes of one process, by address. All clones are the same network.
 #[derive(Clone, Default)]
@@ -62,7 +66,15 @@ impl MemoryNetwork {
 
     /// Stops listening at this address. Calls to it fail at once.
     pub fn detach(&self, addr: &str) {
-        self.0.lock().nodes.remove(addr);
+        let (gone, others) = {
+            let mut topology = self.0.lock();
+            (topology.nodes.remove(addr), topology.nodes.values().cloned().collect::<Vec<_>>())
+        };
+        if let Some(gone) = gone {
+            for other in &others {
+                other.replica.closed(gone.id);
+            }
+        }
     }
 
     /// Makes a name resolve to these addresses.
@@ -94,7 +106,7 @@ impl MemoryNetwork {
     /// The network as seen by the node at this address, in the cluster with this name.
     pub fn transport(&self, addr: &str, cluster: &str) -> Arc<dyn PeerTransport> {
         let (from, cluster) = (addr.to_owned(), cluster.to_owned());
-        Arc::new(MemoryTransport { network: self.clone(), from, cluster })
+        Arc::new(MemoryTransport { network: self.clone(), from, cluster, packets: Arc::default() })
     }
 }
 
@@ -104,7 +116,12 @@ struct MemoryTransport {
     network: MemoryNetwork,
     from: String,
     cluster: String,
+    /// The packets on their way to each address, and when they arrive. An entry exists while a task delivers them.
+    packets: Arc<Mutex<BTreeMap<String, VecDeque<Travelling>>>>,
 }
+
+/// A packet, its receiver, and when it arrives.
+type Travelling = (NodeId, Packet, Instant);
 
 impl MemoryTransport {
     /// The node at an address. Times out if the connection is cut off.
@@ -154,6 +171,29 @@ impl MemoryTransport {
         Box::new(Pulled { way: self.clone(), addr: peer.addr.clone(), replica, entries })
     }
 
+    /// Delivers the packets to an address in order, until there are none.
+    async fn deliver(self, addr: String) {
+        loop {
+            let (id, packet, due) = {
+                let mut all = self.packets.lock();
+                let Some(next) = all.get_mut(&addr).and_then(VecDeque::pop_front) else {
+                    all.remove(&addr);
+                    return;
+                };
+                next
+            };
+            if due > Instant::now() {
+                tokio::time::sleep_until(due).await;
+            }
+            let node = self.network.0.lock().nodes.get(&addr).cloned();
+            if let Some(node) =
+                node.filter(|it| it.id == id && it.cluster == self.cluster && !self.is_cut(&addr))
+            {
+                node.replica.receive(packet);
+            }
+        }
+    }
+
     fn is_cut(&self, addr: &str) -> bool {
         let topology = self.network.0.lock();
         [addr, &self.from].iter().any(|end| topology.cut_off.contains(*end))
@@ -170,7 +210,8 @@ impl PeerTransport for MemoryTransport {
     ) -> Result<WriteReply, PeerError> {
         let replica = self.reach_peer(peer, call.timeout).await?;
         let traces = call.trace.map(|trace| (0, trace)).into_iter().collect();
-        let asked = ApplyContext { origin: Origin::Replica, caller: self.caller(), traces };
+        let asked =
+            ApplyContext { origin: Origin::Replica, caller: self.caller(), traces, term: None };
         let replies = apply(replica, vec![write], asked, call.timeout).await?;
         let reply = replies.into_iter().next().map(|reply| reply.map_err(rejected));
         let reply = reply.unwrap_or(Err(PeerError::TimedOut));
@@ -188,24 +229,29 @@ impl PeerTransport for MemoryTransport {
         copy.map_err(|refused| PeerError::Rejected(refused.to_string()))
     }
 
-    async fn call(
-        &self,
-        peer: &Peer,
-        call: HomeCall,
-        options: PeerCall,
-    ) -> Result<Result<HomeAnswer, Refusal>, PeerError> {
-        let replica = self.reach_peer(peer, options.timeout).await?;
-        let caller = self.caller();
-        let calling = async move { replica.call(call, caller, options.trace).await };
-        let answer = serve(calling, options.timeout).await?;
-        if self.is_cut(&peer.addr) {
-            return Err(PeerError::TimedOut);
+    fn send(&self, peers: &[Peer], packet: &Packet) -> Vec<NodeId> {
+        let due = Instant::now() + self.network.0.lock().latency;
+        let (mut all, mut full) = (self.packets.lock(), Vec::new());
+        for peer in peers {
+            let queue = all.entry(peer.addr.clone()).or_insert_with(|| {
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "belongs to the network, not to a node"
+                )]
+                tokio::spawn(self.clone().deliver(peer.addr.clone()));
+                VecDeque::new()
+            });
+            if queue.len() < MAX_PACKETS {
+                queue.push_back((peer.id, packet.clone(), due));
+            } else {
+                full.push(peer.id);
+            }
         }
-        match answer {
-            Ok(answer) => Ok(Ok(answer)),
-            Err(ClientError::Refused(refusal)) => Ok(Err(refusal)),
-            Err(error) => Err(PeerError::Rejected(error.to_string())),
-        }
+        full
+    }
+
+    fn is_unreachable(&self, peer: NodeId) -> bool {
+        self.network.0.lock().nodes.values().all(|node| node.id != peer)
     }
 
     async fn resolve(&self, addr: &str) -> Vec<String> {

@@ -6,11 +6,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::domain::{Forgotten, Key, KeyPage, NodeId, StopRisk, Value};
+use crate::domain::{Forgotten, Home, Key, KeyPage, NodeId, StopRisk, Value};
 use crate::ports::{
     Answer, BackupStream, ChangeStream, ChangeWaiter, ClientApi, ClientError, ClusterStatus,
-    Compacted, ExpiryCondition, ForgetError, KeyCopy, Listing, LogLevel, MemberListing, MemberPage,
-    NoLogLevel, NodeStats, Program, ProgramAnswer, RequestOptions, Verdict, Watch,
+    Compacted, ExpiryCondition, FailoverError, ForgetError, KeyCopy, Listing, LogLevel,
+    MemberListing, MemberPage, NoLogLevel, NodeStats, Program, ProgramAnswer, RequestOptions,
+    Verdict, Watch,
 };
 
 use super::spans::{Spans, Work};
@@ -115,8 +116,16 @@ impl ClientApi for TracedClient {
         self.api.run(program, options).await
     }
 
-    async fn publish(&self, message: Bytes) -> u64 {
-        self.api.publish(message).await
+    async fn wait_for_copies(
+        &self,
+        count: u32,
+        options: RequestOptions,
+    ) -> Result<u32, ClientError> {
+        self.api.wait_for_copies(count, options).await
+    }
+
+    async fn ask_all(&self, question: Bytes) -> Vec<Bytes> {
+        self.api.ask_all(question).await
     }
 
     fn wait_for_change(&self, keys: Vec<Key>) -> Box<dyn ChangeWaiter> {
@@ -153,6 +162,10 @@ impl ClientApi for TracedClient {
 
     async fn forget(&self, member: NodeId) -> Result<Forgotten, ForgetError> {
         self.api.forget(member).await
+    }
+
+    async fn failover(&self, to: Option<NodeId>) -> Result<Home, FailoverError> {
+        self.api.failover(to).await
     }
 
     async fn compact_log(&self) -> Result<Compacted, ClientError> {

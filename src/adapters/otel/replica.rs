@@ -5,13 +5,12 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use crate::domain::{
-    BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, ReadTarget, Summary,
-    TraceContext,
+    BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, NodeId, ReadTarget,
+    Summary, TraceContext,
 };
 use crate::ports::{
-    Announcement, ApplyContext, ApplyError, Caller, Certification, ClientError, EntryStream,
-    HandshakeError, Holdings, HomeAnswer, HomeCall, NotCertified, NotJoined, ReplicaApi,
-    WriteReply,
+    Announcement, ApplyContext, ApplyError, Caller, Certification, EntryStream, HandshakeError,
+    Holdings, Message, NotCertified, NotJoined, Packet, ReplicaApi, Request, WriteReply,
 };
 
 use super::spans::{Spans, Work};
@@ -71,18 +70,18 @@ impl ReplicaApi for TracedReplica {
         copy
     }
 
-    async fn call(
-        &self,
-        call: HomeCall,
-        caller: Caller,
-        trace: Option<TraceContext>,
-    ) -> Result<HomeAnswer, ClientError> {
-        let work = self.begin("call", caller, trace);
-        let answer = self.api.call(call, caller, trace).await;
-        if let (Some(mut work), Err(error)) = (work, &answer) {
-            work.fail(error);
+    fn receive(&self, packet: Packet) {
+        // The span marks the arrival. That of the client's node has the duration and the result.
+        if let Message::Request(_, request) = &packet.message
+            && let Request::Run(call) = &**request
+        {
+            self.begin("call", Caller { node: Some(packet.from), ..Caller::default() }, call.trace);
         }
-        answer
+        self.api.receive(packet);
+    }
+
+    fn closed(&self, peer: NodeId) {
+        self.api.closed(peer);
     }
 
     fn digest(&self) -> Digest {
@@ -152,7 +151,7 @@ mod tests {
         let version = Version::new(Timestamp::from_nanos(1), NodeId::new(2));
         let write = KeyedEntry::new(Key::new("k").unwrap(), Entry::tombstone(version));
         let traces = vec![(1, asked_in(true)), (0, asked_in(false))];
-        let asked = ApplyContext { origin: Origin::Replica, caller: caller(), traces };
+        let asked = ApplyContext { term: None, origin: Origin::Replica, caller: caller(), traces };
         replica.apply(vec![write.clone(), write], asked).await;
         let [span] = &kept.take()[..] else { panic!("one span") };
         assert_eq!(span.name, "replicate");

@@ -48,23 +48,15 @@ impl DurableHybridClock {
         self.me
     }
 
-    /// The version of the next write of this node, issued before the deadline. Waits for the log about
-    /// four times a second.
+    /// Prepares the clock and issues a version.
+    #[cfg(test)]
     pub(crate) async fn stamp_before(&self, deadline: Instant) -> Result<Version, LogError> {
-        match self.try_stamp() {
-            Ok(stamp) => Ok(stamp),
-            // Boxed because it is rare. A timer is large, and its alignment makes every future that
-            // contains one expensive to allocate.
-            Err(_) => Box::pin(tokio::time::timeout_at(
-                deadline,
-                self.retry_with_reservation(|| self.try_stamp()),
-            ))
-            .await
-            .unwrap_or(Err(LogError::Overloaded)),
-        }
+        self.prepare_before(deadline).await?;
+        Ok(self.stamp_at(self.now()).unwrap())
     }
 
-    /// Waits until [`stamp_at`](Self::stamp_at) will very likely return some thousand versions in a row.
+    /// Waits until [`stamp_at`](Self::stamp_at) will very likely return some thousand versions in a row. Waits for
+    /// the log about four times a second.
     pub(crate) async fn prepare_before(&self, deadline: Instant) -> Result<(), LogError> {
         let check = || {
             let checked = self.clock.lock().check_room(self.time.now(), PREPARED);
@@ -132,18 +124,22 @@ impl DurableHybridClock {
         self.now().max(self.last()).plus_nanos(nanos)
     }
 
-    /// Shares of counters that were begun later, by this node, are from this process.
-    pub(crate) fn counter_epoch(&self) -> Option<Timestamp> {
-        let since = self.counter_epoch.load(Ordering::Acquire);
-        (since > 0).then(|| Timestamp::from_nanos(since))
+    /// Shares of counters that this node began after this time are from this process and term. `None` as for
+    /// [`stamp_at`](Self::stamp_at).
+    pub(crate) fn counter_epoch(&self, now: Timestamp) -> Option<Timestamp> {
+        let mut since = self.counter_epoch.load(Ordering::Acquire);
+        if since == 0 {
+            let mine = self.stamp_at(now)?.timestamp.as_nanos();
+            let before =
+                self.counter_epoch.compare_exchange(0, mine, Ordering::AcqRel, Ordering::Acquire);
+            since = before.err().unwrap_or(mine);
+        }
+        Some(Timestamp::from_nanos(since))
     }
 
-    /// This process begins to count at this time, unless it has begun before. Returns when.
-    pub(crate) fn init_counter_epoch(&self, since: Timestamp) -> Timestamp {
-        let mine = since.as_nanos();
-        let before =
-            self.counter_epoch.compare_exchange(0, mine, Ordering::AcqRel, Ordering::Acquire);
-        Timestamp::from_nanos(before.err().unwrap_or(mine))
+    /// The next increment of each counter begins a new share.
+    pub(crate) fn begin_new_shares(&self) {
+        self.counter_epoch.store(0, Ordering::Release);
     }
 
     /// The current time on the node clock.
@@ -186,14 +182,7 @@ impl DurableHybridClock {
     /// Sets the clock back to this time, during a [`pause`](Self::pause).
     pub(crate) fn set_back(&self, to: Timestamp) {
         self.clock.lock().set_back(to);
-        self.counter_epoch.store(0, Ordering::Release);
-    }
-
-    /// The version of the next write, or the bound that must be made durable first.
-    fn try_stamp(&self) -> Result<Version, Timestamp> {
-        let now = self.time.now();
-        let stamped = self.clock.lock().stamp(now);
-        stamped.map(|at| Version::new(at, self.me)).map_err(|needed| needed.up_to)
+        self.begin_new_shares();
     }
 }
 

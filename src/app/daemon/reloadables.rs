@@ -62,6 +62,7 @@ pub(crate) fn http_options(config: &Config) -> ClientOptions {
         slow_log_threshold: config.slow_log_threshold,
         drain: DRAIN_TIMEOUT,
         console: config.console,
+        local_reads: config.has_local_redis_reads,
         batch_responses: config.has_one_worker(),
     }
 }

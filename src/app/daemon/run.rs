@@ -239,10 +239,11 @@ impl Running {
         let reloader = reloader(reloading, &config.log_level, &node, parts);
         let telemetry = Telemetry::begin(id);
         let clients = telemetry.of_clients(node.client_api());
+        // Also without a Redis port, because any node can become the home node.
+        let programs = RedisPrograms::new(&options, rand::random());
+        node.run_programs_of(Arc::new(programs.clone()));
         if let Some((listener, bound)) = addresses.redis {
-            let (programs, shutdown) = (RedisPrograms::new(&options), http_shutdown.clone());
-            node.run_programs_of(Arc::new(programs.clone()));
-            let api = Arc::clone(&clients);
+            let (api, shutdown) = (Arc::clone(&clients), http_shutdown.clone());
             let security = credentials.redis_security();
             let serving = resp::serve(listener, api, programs, options.clone(), security, shutdown);
             servers.spawn(report("Redis server", serving, failed.clone()));
@@ -264,6 +265,7 @@ impl Running {
             .upgraded_by(credentials.peers.as_ref().map(upgrade_incoming));
         node.live().meter_peer_connections_by(options.meter());
         let peers = telemetry.of_peers(node.replica_api());
+        node.apply_commits_through(&peers);
         let serving = grpc::serve(addresses.grpc, peers, options, grpc_stop.clone());
         servers.spawn(report("gRPC server", serving, failed));
         // Before the line below, because scripts wait for that line and then call the node.
@@ -394,7 +396,7 @@ fn settings(config: &Config, addresses: &Addresses, random_seed: u64) -> NodeSet
         tombstone_grace: config.tombstone_grace,
         max_absence: config.max_absence,
         random_seed,
-        batch_writes: config.has_one_worker(),
+        failover_timeout: config.failover_timeout,
         ..NodeSettings::new(&config.cluster_name, &addresses.grpc_addr, &addresses.http_addr)
     }
 }

@@ -34,6 +34,7 @@ impl Identity {
             phase: Phase::Joining,
             cluster: cluster.to_owned(),
             members: Vec::new(),
+            term: 0,
             replacements: Vec::new(),
         });
         Ok(Self { metadata, last_phase })
@@ -115,6 +116,7 @@ mod tests {
             phase: Phase::Joined,
             cluster: cluster.into(),
             members: Vec::new(),
+            term: 0,
             replacements: Vec::new(),
         };
         let mut metadata = MockMetadataStore::new();

@@ -4,7 +4,7 @@
 //! changed records, for example to save or spread them, waits on [`Members::changes`].
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -50,6 +50,8 @@ pub(crate) struct Members {
     behind_since: Mutex<Option<Instant>>,
     /// Whether this node may lack writes that were acknowledged while it was away.
     completeness: Mutex<Completeness>,
+    /// The term that is saved with the members.
+    term: AtomicU64,
 }
 
 impl Members {
@@ -78,6 +80,7 @@ impl Members {
             peer_states: PeerStates::default(),
             behind_since: Mutex::default(),
             completeness: Mutex::new(completeness),
+            term: AtomicU64::new(remembered.term),
         }
     }
 
@@ -356,6 +359,11 @@ impl Members {
         news
     }
 
+    /// Later saves contain this term.
+    pub(crate) fn note_term(&self, term: u64) {
+        self.term.fetch_max(term, Ordering::SeqCst);
+    }
+
     /// Saves this view. Only one save runs at a time, so the last one contains the last view.
     pub(crate) async fn save_to(&self, metadata: &dyn MetadataStore) -> Result<(), MetadataError> {
         let _turn = self.saving.lock().await;
@@ -371,6 +379,7 @@ impl Members {
             id: view.me().id,
             generation: view.me().generation,
             phase: saved_phase_until_joined.unwrap_or(view.me().phase),
+            term: self.term.load(Ordering::SeqCst),
             cluster: self.cluster.clone(),
             members: view
                 .to_remember()

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use crate::app::membership::members::Members;
 use crate::app::runtime::settings::transfer_timeout;
 use crate::domain::{
-    Bucket, BucketSet, DigestLevel, Evidence, Liveness, MatchingComparison, NodeId, Partition,
-    Phase, Timestamp,
+    BUCKETS, Bucket, BucketSet, DigestLevel, Evidence, Group, KeyList, Liveness,
+    MatchingComparison, NodeId, Partition, Phase, Timestamp,
 };
 use crate::ports::{Clock, ComparisonStats, LogError, NotCertified, Peer, PeerError};
 
@@ -195,6 +195,19 @@ impl AntiEntropy {
         Ok(compared)
     }
 
+    /// Fetches in one pass what this node lacks. Afterwards it holds all that the peer held before. Does not wait for other
+    /// comparisons, which may be with a peer that hangs.
+    pub(crate) async fn pull_once(&self, peer: &Peer) -> Result<(), PeerError> {
+        let differing = self.differing(peer).await?;
+        if differing.is_empty() {
+            return Ok(());
+        }
+        match self.exchange(peer, differing, None, false).await? {
+            ExchangeResult { refused: 0, no_space_here: 0, .. } => Ok(()),
+            _ => Err(PeerError::Rejected("this node refuses some of its entries".into())),
+        }
+    }
+
     /// The evidence from all comparisons so far.
     pub(crate) fn evidence(&self) -> Evidence {
         let mut evidence = self.evidence.lock();
@@ -246,7 +259,7 @@ impl AntiEntropy {
                     return Ok((Compared::Equal, began));
                 }
             }
-            let moved = self.exchange(peer, differing, peer_horizon).await?;
+            let moved = self.exchange(peer, differing, peer_horizon, true).await?;
             tracing::info!(peer = %peer.id, pulled = moved.pulled, pushed = moved.pushed,
                 refused = moved.refused, "data synced with a member");
             if moved.refused > 0 {
@@ -297,12 +310,13 @@ impl AntiEntropy {
         self.exchange_context.transport.level_digests(peer, level, timeout).await
     }
 
-    /// Fetches what the peer holds newer in these buckets, and sends it what it lacks.
+    /// Fetches what the peer holds newer in these buckets. If this node `gives`, it also sends the peer what it lacks.
     async fn exchange(
         &self,
         peer: &Peer,
         mut buckets: BucketSet,
         peer_horizon: Option<Timestamp>,
+        gives: bool,
     ) -> Result<ExchangeResult, PeerError> {
         self.exchange_context.count(|counts| counts.differing_buckets += buckets.len() as u64);
         let store = self.exchange_context.replica.store();
@@ -319,6 +333,17 @@ impl AntiEntropy {
         }
         let wanted = buckets.clone();
         let own_keys = self.exchange_context.scans.run(store, move |store| {
+            if !gives {
+                // Finding its keys is a scan. It only needs to know where it has any.
+                return (
+                    KeyList::default(),
+                    BucketSet::differing(
+                        &(0..=u8::MAX).map(Group::new).collect::<Vec<_>>(),
+                        &store.bucket_digests(),
+                        &vec![0; BUCKETS],
+                    ),
+                );
+            }
             let keys = store.keys_in(&wanted);
             let buckets = keys.clone().map(|key| Bucket::of(&key)).collect();
             (keys, buckets)
@@ -326,7 +351,7 @@ impl AntiEntropy {
         let own_keys = own_keys.await;
         let theirs = self.members.peer_states().horizon_of(peer.id);
         let is_certified = theirs > Timestamp::ZERO && theirs >= self.members.horizon();
-        Exchange::new(&self.exchange_context, peer, own_keys, peer_horizon, is_certified)
+        Exchange::new(&self.exchange_context, peer, own_keys, peer_horizon, (is_certified, gives))
             .run(&buckets)
             .await
     }

@@ -82,6 +82,8 @@ pub(crate) struct Exchange<'a> {
     peer_horizon: Option<Timestamp>,
     /// Whether the peer has a horizon that is not earlier than this node's.
     is_peer_certified: bool,
+    /// Whether the peer is sent what it lacks.
+    gives: bool,
     to_push: Vec<KeyedEntry>,
     to_push_bytes: usize,
     to_fetch: Vec<Key>,
@@ -95,7 +97,7 @@ impl<'a> Exchange<'a> {
         peer: &'a Peer,
         (own_keys, own_buckets): (KeyList, BucketSet),
         peer_horizon: Option<Timestamp>,
-        is_peer_certified: bool,
+        (is_peer_certified, gives): (bool, bool),
     ) -> Self {
         Self {
             from,
@@ -105,6 +107,7 @@ impl<'a> Exchange<'a> {
             theirs: HashSet::new(),
             peer_horizon,
             is_peer_certified,
+            gives,
             to_push: Vec::new(),
             to_push_bytes: 0,
             to_fetch: Vec::new(),
@@ -267,7 +270,8 @@ impl<'a> Exchange<'a> {
     /// Sends the peer what it lacks in the buckets up to this one.
     async fn push_missing(&mut self, through: Bucket) -> Result<(), PeerError> {
         let mut resurrected = Vec::new();
-        while let Some(key) = self.own_keys.next_if(|key| Bucket::of(key) <= through) {
+        while let Some(key) = self.own_keys.next_if(|key| self.gives && Bucket::of(key) <= through)
+        {
             for ours in self.from.replica.read(&key).into_keyed(&key) {
                 if self.theirs.contains(&(key.clone(), ours.entry.part())) {
                     continue;
@@ -299,7 +303,7 @@ impl<'a> Exchange<'a> {
     }
 
     async fn give(&mut self, write: KeyedEntry) -> Result<(), PeerError> {
-        if self.moved.no_space_there && !write.entry.is_tombstone() {
+        if !self.gives || (self.moved.no_space_there && !write.entry.is_tombstone()) {
             return Ok(());
         }
         self.to_push_bytes += write.payload_bytes();
@@ -438,7 +442,7 @@ mod tests {
             &peer,
             (own_keys.into_iter().collect(), buckets.clone()),
             peer_horizon,
-            false,
+            (false, true),
         )
         .run(&buckets)
         .await?;

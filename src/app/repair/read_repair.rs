@@ -80,7 +80,7 @@ impl ReadRepair {
         let view = self.members.view();
         for entry in newest.into_keyed(key) {
             let sent = if node == view.me().id {
-                self.replica.apply_one(entry, Origin::Repair).await.is_ok()
+                self.replica.apply(vec![entry], Origin::Repair).await.iter().all(Result::is_ok)
             } else if let Some(member) = view.get(node) {
                 self.send(&Peer::from(member), entry, trace).await
             } else {

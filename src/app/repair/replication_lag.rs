@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::app::membership::members::Members;
+use crate::app::write::write_path::WritePath;
 use crate::domain::{MemberState, NodeId};
-use crate::ports::PeerTransport;
 
 use super::anti_entropy::AntiEntropy;
 use super::hinted_handoff::HintedHandoff;
@@ -29,7 +29,7 @@ pub(crate) struct ReplicationLags {
     members: Arc<Members>,
     handoff: Arc<HintedHandoff>,
     anti_entropy: Arc<AntiEntropy>,
-    transport: Arc<dyn PeerTransport>,
+    writes: Arc<WritePath>,
     /// When each member was last in sync.
     in_sync_at: Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -49,13 +49,13 @@ impl ReplicationLags {
         members: &Arc<Members>,
         handoff: &Arc<HintedHandoff>,
         anti_entropy: &Arc<AntiEntropy>,
-        transport: &Arc<dyn PeerTransport>,
+        writes: &Arc<WritePath>,
     ) -> Self {
         Self {
             members: Arc::clone(members),
             handoff: Arc::clone(handoff),
             anti_entropy: Arc::clone(anti_entropy),
-            transport: Arc::clone(transport),
+            writes: Arc::clone(writes),
             in_sync_at: Mutex::default(),
         }
     }
@@ -76,7 +76,13 @@ impl ReplicationLags {
         let in_sync = state == MemberState::Alive
             && hints == 0
             && self.anti_entropy.is_in_sync(member)
-            && self.transport.stats(member).unanswered_write.is_none_or(|time| time <= SLOW_WRITE);
+            && self
+                .writes
+                .state
+                .outbox
+                .stats(member)
+                .unanswered_write
+                .is_none_or(|time| time <= SLOW_WRITE);
         let mut in_sync_at = self.in_sync_at.lock();
         let now = Instant::now();
         if in_sync {

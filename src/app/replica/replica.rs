@@ -5,8 +5,8 @@
 //! timestamp. Then it goes to the store and the hooks. A value is readable only once it is as durable as
 //! the fsync policy says.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -18,21 +18,22 @@ use crate::app::runtime::lifecycle::Lifecycle;
 use crate::app::runtime::store_scans::StoreScans;
 use crate::app::watching::feed::ChangeFeed;
 use crate::domain::{
-    Arrival, ClockError, Content, Cursor, Entry, Key, KeyChange, KeyHash, KeyPage, KeyState,
-    KeyType, KeyedEntry, Life, MemoryLimit, Merged, NodeId, Part, ReadTarget, ShareId, Timestamp,
-    Value, Version,
+    Arrival, ClockError, Cursor, Entry, Key, KeyChange, KeyHash, KeyPage, KeyState, KeyType,
+    KeyedEntry, Life, Merged, NodeId, Part, ReadTarget, ShareId, Timestamp, Value, Version,
 };
 use crate::ports::{
-    ApplyError, ClientError, Clock, LogError, LogRecord, OpLog, Origin, Refusal, Replayed,
-    WriteReply,
+    ApplyError, Clock, LogError, LogRecord, OpLog, Origin, Refusal, Replayed, WriteReply,
 };
 
 use super::fence::{Fence, Horizon};
 use super::in_flight::InFlightChanges;
 use super::keyspace::{Keyspace, Replacement};
+use super::log_health::LogHealth;
 use super::missed_entries::MissedEntries;
 use super::replay::LogReplay;
-use super::write_batch::WriteBatch;
+use super::visibility::Visibility;
+
+type OnRepair = Box<dyn Fn(&[&KeyedEntry]) + Send + Sync>;
 
 /// An entry from a clock that was ahead.
 pub(crate) struct FutureEntry {
@@ -62,7 +63,10 @@ pub struct Replica {
     /// Held while a horizon is made durable. Only one can be at a time.
     pub(crate) certifying: tokio::sync::Mutex<()>,
     pub(crate) in_flight: Arc<InFlightChanges>,
-    pub(super) batch: WriteBatch,
+    pub(crate) visibility: Visibility,
+    pub(crate) log_health: LogHealth,
+    /// Is told of repairs before they can be read.
+    pub(crate) on_repair: OnceLock<OnRepair>,
     /// Where scans for tombstones run.
     pub(crate) scans: StoreScans,
     pub(super) freed_keys: AtomicU64,
@@ -90,7 +94,9 @@ impl Replica {
             fence: Fence::new(Arc::new(Horizon::default())),
             certifying: tokio::sync::Mutex::default(),
             in_flight: Arc::default(),
-            batch: WriteBatch::default(),
+            visibility: Visibility::default(),
+            log_health: LogHealth::default(),
+            on_repair: OnceLock::new(),
             scans: StoreScans::default(),
             freed_keys: AtomicU64::new(0),
             feed: ChangeFeed::default(),
@@ -131,23 +137,9 @@ impl Replica {
         self.scans.run(&self.store, newest).await.unwrap_or_default()
     }
 
-    /// Merges one write in. Not cancel safe between log and store.
-    pub(crate) async fn apply_one(
-        &self,
-        write: KeyedEntry,
-        origin: Origin,
-    ) -> Result<WriteReply, ApplyError> {
-        let (write, _change) = (self.as_lost(write), self.in_flight.begin());
-        if let Some(reply) = self.check_write(&write, ApplyMode::Entering(origin))? {
-            return Ok(reply);
-        }
-        if let Err(error) = self.log.append(&[LogRecord::Write(write.clone())]).await {
-            self.missed.note(&error);
-            return Err(error.into());
-        }
-        let mut reply = WriteReply::Applied { previous: None };
-        self.settle(&[&write], ApplyMode::Entering(origin), Vec::new(), |it| reply = it);
-        Ok(reply)
+    /// Waits until the clock can give versions to a batch of commands. That may need the log.
+    pub(crate) async fn prepare_versions(&self, deadline: Instant) -> Result<(), LogError> {
+        self.log_health.watch((0, 0), self.hlc.prepare_before(deadline)).await
     }
 
     /// Merges many writes in, and waits for the log only once. The replies are in the order of the writes.
@@ -157,26 +149,49 @@ impl Replica {
         writes: Vec<KeyedEntry>,
         origin: Origin,
     ) -> Vec<Result<WriteReply, ApplyError>> {
-        self.enter(writes, ApplyMode::Entering(origin), Vec::new()).await.0
+        self.enter(writes, ApplyMode::Entering(origin)).await.0
     }
 
-    /// Merges writes of this node in, all of them or, after an error, none. `replacements` are records into which some of
-    /// them were merged already.
-    pub(crate) async fn apply_together(
-        &self,
-        writes: Vec<KeyedEntry>,
-        replacements: Vec<Replacement>,
-    ) -> Result<Vec<WriteReply>, ApplyError> {
-        self.enter(writes, ApplyMode::Together, replacements).await.0.into_iter().collect()
-    }
-
-    /// Does the same, and returns how long it took.
+    /// Does the same for entries of a peer, and returns how long it took. If they are commits, they have a term.
     pub(crate) async fn apply_timed(
         &self,
         writes: Vec<KeyedEntry>,
         origin: Origin,
+        term: Option<u64>,
     ) -> (Vec<Result<WriteReply, ApplyError>>, ApplyTimes) {
-        self.enter(writes, ApplyMode::Entering(origin), Vec::new()).await
+        let way = term
+            .map_or(ApplyMode::Entering(origin), |term| ApplyMode::Commit { is_plain: term == 0 });
+        self.enter(writes, way).await
+    }
+
+    /// Merges a commit of this node in, all of it or, after an error, nothing. `replacements` are records into which some of
+    /// its entries were merged already. Returns the entries. Not cancel safe between log and store.
+    pub(crate) async fn apply_whole(
+        &self,
+        writes: Vec<KeyedEntry>,
+        replacements: Vec<Replacement>,
+    ) -> Result<Vec<KeyedEntry>, LogError> {
+        let Some(first) = writes.first() else { return Ok(writes) };
+        let _change = self.in_flight.begin();
+        if self.fence.refuses(first.entry.version.timestamp).is_some() {
+            // The process was suspended after it had stamped them.
+            return Err(LogError::Overloaded);
+        }
+        let records: Vec<_> =
+            writes.into_iter().map(|write| LogRecord::Write(self.as_lost(write))).collect();
+        self.append(&records).await?;
+        let merging = self.visibility.merge().await;
+        let logged: Vec<_> = records.iter().filter_map(LogRecord::as_write).collect();
+        self.settle(&logged, ApplyMode::Whole, replacements, drop);
+        drop(merging);
+        let write = |record| if let LogRecord::Write(write) = record { Some(write) } else { None };
+        Ok(records.into_iter().filter_map(write).collect())
+    }
+
+    async fn append(&self, records: &[LogRecord]) -> Result<(), LogError> {
+        let bytes =
+            records.iter().filter_map(LogRecord::as_write).map(KeyedEntry::payload_bytes).sum();
+        self.log_health.watch((records.len(), bytes), self.log.append(records)).await
     }
 
     /// Merges in entries from a member with a later horizon than this node's. The fence does not apply to
@@ -185,14 +200,13 @@ impl Replica {
         &self,
         writes: Vec<KeyedEntry>,
     ) -> Vec<Result<WriteReply, ApplyError>> {
-        self.enter(writes, ApplyMode::Adopted, Vec::new()).await.0
+        self.enter(writes, ApplyMode::Adopted).await.0
     }
 
     async fn enter(
         &self,
         writes: Vec<KeyedEntry>,
         way: ApplyMode,
-        mut replacements: Vec<Replacement>,
     ) -> (Vec<Result<WriteReply, ApplyError>>, ApplyTimes) {
         let _change = self.in_flight.begin();
         let mut replies = Vec::with_capacity(writes.len());
@@ -214,8 +228,8 @@ impl Replica {
             return (replies, ApplyTimes::default());
         }
         let begun = Instant::now();
-        let logged = self.log.append(&records).await;
-        let full = logged == Err(LogError::DiskFull) && way != ApplyMode::Together;
+        let logged = self.append(&records).await;
+        let full = logged == Err(LogError::DiskFull);
         let rest = if full { self.log_removals(&records).await } else { logged.clone() };
         let log = begun.elapsed();
         let (mut entering, mut entering_places) = (Vec::with_capacity(records.len()), Vec::new());
@@ -227,17 +241,18 @@ impl Replica {
                     entering_places.push(place);
                 }
                 (Err(error), _, Some(reply)) => {
-                    if way != ApplyMode::Together {
-                        self.missed.note(error);
-                    }
+                    self.missed.note(error);
                     *reply = Err(error.clone().into());
                 }
                 _ => {}
             }
         }
         let mut places = entering_places.into_iter();
-        replacements.retain(|_| entering.len() == replies.len());
-        self.settle(&entering, way, replacements, |reply| {
+        let _merging = if way.is_atomic() { Some(self.visibility.merge().await) } else { None };
+        if way.may_be_repair() && !entering.is_empty() {
+            self.on_repair.get().into_iter().for_each(|tell| tell(&entering));
+        }
+        self.settle(&entering, way, Vec::new(), |reply| {
             if let Some(place) = places.next().and_then(|place| replies.get_mut(place)) {
                 *place = Ok(reply);
             }
@@ -285,11 +300,6 @@ impl Replica {
         self.log.stats().is_full
     }
 
-    /// Whether this node may lack entries that others have.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.is_full() || self.missed.any() || self.lifecycle.readiness().is_err()
-    }
-
     /// The store, for scans. Entries enter it only through this type.
     pub(crate) fn store(&self) -> &Arc<Keyspace> {
         &self.store
@@ -320,11 +330,20 @@ impl Replica {
             return Ok(None);
         }
         self.check_clock(write)?;
+        if matches!(way, ApplyMode::Commit { .. }) && refused.is_none() {
+            // Commits are nearly always new.
+            return Ok(None);
+        }
         Ok(match Arrival::of(&self.store.read(&write.key), write, refused) {
             Arrival::New => None,
             Arrival::Held => Some(WriteReply::Applied { previous: None }),
             Arrival::Superseded(by) => Some(WriteReply::Superseded { by }),
         })
+    }
+
+    /// Whether an entry would change the data.
+    pub(crate) fn is_new(&self, write: &KeyedEntry) -> bool {
+        matches!(Arrival::of(&self.store.read(&write.key), write, None), Arrival::New)
     }
 
     /// Whether an entry of another node belongs to a key that was removed and whose tombstone was dropped.
@@ -359,7 +378,7 @@ impl Replica {
         let stamps = writes.iter().map(|write| write.entry.version.timestamp);
         self.hlc.restore(stamps.max().unwrap_or_default());
         // Hooks and the replies to removals look at the key between two of its writes.
-        let is_at_once = way == ApplyMode::Together && self.hooks.is_empty();
+        let is_at_once = way.is_atomic() && self.hooks.is_empty();
         let mut known = vec![None; if replacements.is_empty() { 0 } else { writes.len() }];
         for (number, merged) in
             replacements.into_iter().filter(|_| is_at_once).flat_map(|it| self.store.replace(it))
@@ -372,7 +391,7 @@ impl Replica {
             of_one_key.flat_map(|writes| writes.chunks(if is_at_once { usize::MAX } else { 1 }))
         {
             let [first, ..] = writes else { continue };
-            let is_asked = first.entry.is_tombstone() && way != ApplyMode::Together;
+            let is_asked = first.entry.is_tombstone() && !way.is_atomic();
             let mut removed = is_asked.then(|| self.removable(&first.key)).flatten();
             results.extend(known.by_ref().take(writes.len()).flatten());
             if results.is_empty() {
@@ -426,33 +445,11 @@ impl Replica {
         self.store.record(key)?.key_type(self.hlc.now())
     }
 
-    /// Refuses a call for the value of a key that has members, and a call for a member of a key that holds something else,
-    /// or members of another kind than `expected`.
-    pub(crate) fn check_type(&self, cell: &Key, expected: Option<KeyType>) -> Result<(), Refusal> {
-        let is_right = match self.key_type(cell) {
-            None => true,
-            Some(KeyType::Value) => !cell.is_part(),
-            Some(found) => cell.is_part() && expected.is_none_or(|expected| expected == found),
-        };
+    /// Refuses a read of the value of a key that has members, and of a member of a key that has a value.
+    pub(crate) fn check_type(&self, cell: &Key) -> Result<(), Refusal> {
+        let is_right =
+            self.key_type(cell).is_none_or(|found| cell.is_part() != (found == KeyType::Value));
         if is_right { Ok(()) } else { Err(Refusal::WrongType) }
-    }
-
-    /// Checks whether there is memory for a value. Writes in flight are not
-    /// counted, so together they may exceed the limit.
-    pub(crate) fn check_memory(
-        &self,
-        key: &Key,
-        content: &Content,
-        limit: MemoryLimit,
-    ) -> Result<(), ClientError> {
-        if limit == MemoryLimit::NONE {
-            return Ok(());
-        }
-        let used = self.store().stats().memory_bytes;
-        let check = |held: Option<Entry>| limit.check_growth(used, key, held.as_ref(), content);
-        // What the write replaces only matters near the limit.
-        let admitted = check(None).or_else(|_| check(self.read(key).own));
-        admitted.map_err(|full| ClientError::MemoryFull { max_memory: full.limit_bytes })
     }
 
     /// See [`KeyState::is_from_ended_life`].
@@ -460,13 +457,8 @@ impl Replica {
         self.read(&ours.key.whole()).is_from_ended_life(ours, self.hlc.now(), self.horizon())
     }
 
-    /// If nothing in a key is alive: [`Life::next`](crate::domain::Life::next). `state` is what is held of the key or a member.
-    pub(crate) fn new_lifetime(&self, key: &Key, state: &KeyState) -> Option<Value> {
-        state.life().next(self.hlc.now()).filter(|_| self.key_type(key).is_none())
-    }
-
     /// What a removal of this key or member removes here.
-    pub(crate) fn removable(&self, key: &Key) -> Option<Entry> {
+    fn removable(&self, key: &Key) -> Option<Entry> {
         let state = self.view(&key.clone().into());
         let newest = state.entries().map(|entry| entry.version).max();
         let version = newest.unwrap_or(Version::new(Timestamp::ZERO, self.hlc.node()));
@@ -566,17 +558,33 @@ impl Replica {
 enum ApplyMode {
     /// Through the fence.
     Entering(Origin),
-    /// The same for writes that this node stamped for one call. If the log does not accept all of them, none enters.
-    Together,
+    /// The same for commits of another node.
+    Commit { is_plain: bool },
+    /// For a commit of this node that depends on the data. If the log does not accept all of it, nothing enters.
+    Whole,
     /// From a member with a later horizon than this node's, without the fence.
     Adopted,
 }
 
 impl ApplyMode {
+    /// Whether programs must see all of the entries, or none.
+    const fn is_atomic(self) -> bool {
+        matches!(self, Self::Whole | Self::Commit { is_plain: false })
+    }
+
+    /// Whether a home node has to pass the entries on. The other members get plain writes from their senders.
+    const fn may_be_repair(self) -> bool {
+        !matches!(
+            self,
+            Self::Whole | Self::Commit { is_plain: true } | Self::Entering(Origin::Client)
+        )
+    }
+
     const fn origin(self) -> Origin {
         match self {
             Self::Entering(origin) => origin,
-            Self::Together => Origin::Client,
+            Self::Commit { .. } => Origin::Replica,
+            Self::Whole => Origin::Client,
             Self::Adopted => Origin::Sync,
         }
     }

@@ -126,7 +126,8 @@ mod tests {
             names.iter().map(|name| KeyedEntry::new(key(name), live(at, "secret"))).collect();
         let last = writes.len() - 1;
         let traces = if has_trace { vec![(last, trace())] } else { Vec::new() };
-        let asked = ApplyContext { origin: Origin::Replica, caller: caller(waited), traces };
+        let asked =
+            ApplyContext { term: None, origin: Origin::Replica, caller: caller(waited), traces };
         drop(node.node.replica_api().apply(writes, asked).await);
     }
 

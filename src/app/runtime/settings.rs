@@ -98,9 +98,8 @@ pub struct NodeSettings {
     pub max_absence: Duration,
     /// Calls of peers that take longer than this are logged; `None` logs none.
     pub slow_log_threshold: Option<Duration>,
-    /// Whether small writes that are ready at the same time go to the log together. This saves time if one thread serves
-    /// clients. With several, a batch would wake an idle thread.
-    pub batch_writes: bool,
+    /// How long the home node may be silent before another member takes its role.
+    pub failover_timeout: Duration,
     /// The random seed for intervals and orders.
     pub random_seed: u64,
     /// Where scans of the store run.
@@ -128,7 +127,7 @@ impl NodeSettings {
             tombstone_grace: Duration::from_secs(600),
             max_absence: Duration::from_secs(7 * 24 * 3_600),
             slow_log_threshold: Some(Duration::from_millis(250)),
-            batch_writes: false,
+            failover_timeout: Duration::from_secs(1),
             random_seed: 0,
             scans: StoreScans::Aside,
         }

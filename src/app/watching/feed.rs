@@ -1,6 +1,6 @@
 //! `ChangeFeed`: collects the changes of this node for all who watch.
 
-use std::sync::Arc;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -8,15 +8,17 @@ use tokio::sync::Notify;
 
 use crate::domain::{ChangeRing, ChangedKey, Key};
 
-use super::waiting::{KeyWaiter, KeyWaiters};
+type OnChange = Box<dyn Fn(&Key) + Send + Sync>;
 
 /// The changes since somebody watched for the first time. Before that, writes do not pay for it.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct ChangeFeed {
     is_on: AtomicBool,
     ring: Mutex<ChangeRing>,
     changed: Notify,
-    waiters: Arc<KeyWaiters>,
+    /// Whether clients wait for keys. Then `on_change` is told of each change.
+    is_awaited: AtomicBool,
+    pub(crate) on_change: OnceLock<OnChange>,
 }
 
 impl ChangeFeed {
@@ -33,7 +35,9 @@ impl ChangeFeed {
     /// A key or a part of it has changed. The change must be in the store. `affects_members` is only called if
     /// somebody watches (see [`ChangedKey`]).
     pub(crate) fn note(&self, key: &Key, affects_members: impl FnOnce() -> bool) {
-        self.waiters.note(key);
+        if self.is_awaited.load(Ordering::SeqCst) {
+            self.on_change.get().into_iter().for_each(|tell| tell(key));
+        }
         if self.is_on() {
             let affects_members = !key.is_part() && affects_members();
             self.ring.lock().push(ChangedKey { key: key.cell(), affects_members });
@@ -41,9 +45,8 @@ impl ChangeFeed {
         }
     }
 
-    /// See [`ClientApi::wait_for_change`](crate::ports::ClientApi::wait_for_change).
-    pub(crate) fn wait_for(&self, keys: Vec<Key>) -> KeyWaiter {
-        self.waiters.join(keys)
+    pub(crate) fn set_awaited(&self, is_awaited: bool) {
+        self.is_awaited.store(is_awaited, Ordering::SeqCst);
     }
 
     /// The keys that changed from this number on, and the number after them (see [`ChangeRing::since`]). Waits until

@@ -1,5 +1,4 @@
 //! Tells clients of changes as they happen.
 
 pub(crate) mod feed;
-pub(crate) mod waiting;
 pub(crate) mod watcher;

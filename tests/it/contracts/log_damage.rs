@@ -180,6 +180,21 @@ async fn a_log_whose_torn_tail_was_cut_is_appended_to_as_any_other() {
 }
 
 #[tokio::test]
+async fn an_append_that_is_cut_anywhere_is_dropped_as_a_whole() {
+    let sample = Sample::of(vec![write(1, "before", Some("v"))]).await;
+    let commit = [write(2, "a", Some("v")), write(3, "b", None), write(4, "c", Some("v"))];
+    let log = sample.open().await.log;
+    log.append(&commit).await.unwrap();
+    log.close().await.unwrap();
+    drop(log);
+    let whole = fs::read(sample.file()).unwrap();
+    assert_eq!(sample.open().await.visited[1..], commit);
+    for length in sample.bytes.len()..whole.len() {
+        sample.check_cut(&whole[..length], 1).await;
+    }
+}
+
+#[tokio::test]
 async fn a_log_that_was_refused_is_refused_again() {
     let sample = Sample::new().await;
     let mut damaged = sample.bytes.clone();

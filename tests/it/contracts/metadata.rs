@@ -208,6 +208,7 @@ fn metadata(generation: u64) -> NodeMetadata {
         phase: Phase::Joined,
         cluster: format!("lally-{generation}"),
         members: members(generation).into(),
+        term: 0,
         replacements: vec![NodeId::new(generation)],
     }
 }

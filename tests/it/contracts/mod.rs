@@ -16,6 +16,7 @@ mod log_sweep;
 mod logs_on_disk;
 mod metadata;
 mod networks;
+mod packets;
 mod quarantine;
 mod recorded_exchange;
 mod replica;

@@ -16,20 +16,15 @@ use hyper::Request;
 use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use lally::domain::{
-    BucketSet, Content, DigestLevel, Group, Phase, QuorumSpec, ReadTarget, Timestamp, TraceContext,
-    Value,
-};
-use lally::ports::{
-    Answer, Certification, ClientError, ExpiryCondition, HomeAction, HomeAnswer, HomeCall, Peer,
-    PeerCall, PeerTransport, Refusal, SeenEntries, Verdict, WaitTimes, WriteCondition,
-};
+use lally::domain::{BucketSet, DigestLevel, Group, Phase, ReadTarget, Timestamp, TraceContext};
+use lally::ports::{Certification, Peer, PeerCall, PeerTransport};
 use protox::prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, ServiceDescriptor};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::networks::{BLUE, Loopback, Network, eventually, key, keyed, next};
+use super::packets::every_packet;
 use super::replica::{DEADLINE, FakeReplica, member, statement};
 use crate::golden::{every_kind, golden};
 
@@ -51,7 +46,7 @@ async fn nodes_say_to_each_other_what_was_recorded() {
     let exchange = async {
         meet(&*transport, &peer, &replica).await;
         write_and_read(&*transport, &peer).await;
-        call_home(&*transport, &peer, &replica).await;
+        send_packets(&*transport, &peer, &replica).await;
         repair(&*transport, &peer).await;
     };
     tokio::select! {
@@ -94,48 +89,10 @@ async fn write_and_read(transport: &dyn PeerTransport, peer: &Peer) {
     }
 }
 
-async fn call_home(transport: &dyn PeerTransport, peer: &Peer, replica: &FakeReplica) {
-    use ExpiryCondition::{Exists, HasExpiry, Later, NoExpiry, Sooner};
-    use Refusal::{ConditionFailed, NotANumber, OutOfRange, TooLong, WrongType};
-    let at = Timestamp::from_nanos;
-    let seen = SeenEntries { own: at(1), lifetime: at(2), member: at(3), others: at(4) };
-    let actions = [
-        HomeAction::Increment(-5),
-        HomeAction::Write(Content::Tombstone, WriteCondition::Timestamp(at(6))),
-        HomeAction::Write(Content::Live(Value::new("v").expiring(at(7))), WriteCondition::Absent),
-        HomeAction::Run("commands".into(), vec![(key("k"), seen)], Arc::default()),
-        HomeAction::Deliver("message".into()),
-    ];
-    let expiries = [Exists, NoExpiry, HasExpiry, Later, Sooner]
-        .map(|condition| HomeAction::Expire(Some(Duration::from_millis(8)), condition));
-    let answer = Answer {
-        verdict: Verdict::Success,
-        value: Some(Value::new("9")),
-        timestamp: Some(at(10)),
-        expires: Some(at(11)),
-        required: 2,
-        achieved: 3,
-        wait_times: WaitTimes::default(),
-    };
-    let done = HomeAnswer {
-        answer,
-        reply: "reply".into(),
-        written: vec![keyed("k", 10, None)],
-        for_hooks: lally::ports::HookReport::default(),
-    };
-    let answers = [WrongType, NotANumber, OutOfRange, ConditionFailed, TooLong]
-        .map(Err)
-        .into_iter()
-        .chain([Ok(done)])
-        .cycle();
-    let quorums = [QuorumSpec::Majority, QuorumSpec::All, QuorumSpec::Count(2.try_into().unwrap())];
-    let calls = actions.into_iter().chain(expiries).zip(quorums.into_iter().cycle());
-    for ((action, quorum), answer) in calls.zip(answers) {
-        *replica.answer.lock().unwrap() = answer.clone().map_err(ClientError::Refused);
-        let (timeout, sent) = (Duration::from_secs(12), Some(at(13)));
-        let call =
-            HomeCall { key: key("k"), action, quorum, seen, timeout, sent, is_last_resort: true };
-        assert_eq!(transport.call(peer, call, DEADLINE.into()).await, Ok(answer));
+async fn send_packets(transport: &dyn PeerTransport, peer: &Peer, replica: &FakeReplica) {
+    for packet in every_packet() {
+        assert_eq!(transport.send(std::slice::from_ref(peer), &packet), []);
+        eventually("it arrives", async || replica.seen().received.last() == Some(&packet)).await;
     }
 }
 

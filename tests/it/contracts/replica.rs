@@ -16,9 +16,9 @@ use lally::domain::{
     NodeId, Phase, ReadTarget, Summary, Timestamp, TraceContext,
 };
 use lally::ports::{
-    Announcement, ApplyContext, ApplyError, Caller, Certification, ClientError, EntryChunk,
-    EntryStream, HandshakeError, Holdings, HomeAnswer, HomeCall, NotCertified, NotJoined, Origin,
-    PeerError, ProtocolRange, ReplicaApi, WriteReply,
+    Announcement, ApplyContext, ApplyError, Caller, Certification, EntryChunk, EntryStream,
+    HandshakeError, Holdings, NotCertified, NotJoined, Origin, Packet, PeerError, ProtocolRange,
+    ReplicaApi, WriteReply,
 };
 use tokio::sync::watch;
 
@@ -48,8 +48,6 @@ pub struct FakeReplica {
     begun: watch::Sender<usize>,
     /// If set, writes are not carried out, and why.
     pub rejects: Mutex<Option<ApplyError>>,
-    /// What it answers as the home node.
-    pub answer: Mutex<Result<HomeAnswer, ClientError>>,
     /// Whether its copies count for nothing.
     pub not_joined: AtomicBool,
     /// If set, announcements are refused, and why.
@@ -66,7 +64,8 @@ pub struct Seen {
     /// Writes that were carried out.
     pub applied: Vec<(KeyedEntry, Origin)>,
     pub reads: Vec<ReadTarget>,
-    pub calls: Vec<HomeCall>,
+    pub received: Vec<Packet>,
+    pub closed: Vec<NodeId>,
     pub digests: usize,
     pub announced: Vec<Announcement>,
     pub pulled: Vec<BucketSet>,
@@ -74,7 +73,7 @@ pub struct Seen {
     pub fetched: Vec<Vec<Key>>,
     pub fenced: Vec<Certification>,
     pub packets: Vec<Vec<u8>>,
-    /// Of reads, writes and calls.
+    /// Of reads and writes.
     pub traces: Vec<TraceContext>,
 }
 
@@ -88,7 +87,6 @@ impl FakeReplica {
             open: watch::Sender::new(true),
             begun: watch::Sender::new(0),
             rejects: Mutex::default(),
-            answer: Mutex::new(Err(ClientError::ShuttingDown)),
             not_joined: AtomicBool::new(false),
             refuses: Mutex::default(),
             stream: Mutex::default(),
@@ -174,17 +172,12 @@ impl ReplicaApi for FakeReplica {
         Ok(self.store.view(target))
     }
 
-    async fn call(
-        &self,
-        call: HomeCall,
-        _: Caller,
-        trace: Option<TraceContext>,
-    ) -> Result<HomeAnswer, ClientError> {
-        self.gate().await;
-        let mut seen = self.seen.lock().unwrap();
-        seen.calls.push(call);
-        seen.traces.extend(trace);
-        self.answer.lock().unwrap().clone()
+    fn receive(&self, packet: Packet) {
+        self.seen.lock().unwrap().received.push(packet);
+    }
+
+    fn closed(&self, peer: NodeId) {
+        self.seen.lock().unwrap().closed.push(peer);
     }
 
     fn digest(&self) -> Digest {

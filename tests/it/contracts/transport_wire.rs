@@ -659,6 +659,15 @@ impl wire::peer_server::Peer for Liar {
         Ok(Response::new(wire::GossipEnd {}))
     }
 
+    type SendStream = BoxStream<'static, Result<wire::Packets, Status>>;
+
+    async fn send(
+        &self,
+        _: Request<Streaming<wire::Packets>>,
+    ) -> Result<Response<Self::SendStream>, Status> {
+        Err(Status::unimplemented("no packets"))
+    }
+
     type DataStream = BoxStream<'static, Result<wire::ReplyBatch, Status>>;
 
     async fn data(

@@ -12,9 +12,8 @@ use lally::domain::{
     NodeId, ReadTarget, Summary, Timestamp, TraceContext,
 };
 use lally::ports::{
-    Announcement, ApplyContext, ApplyError, Caller, Certification, ClientError, Clock, EntryStream,
-    HandshakeError, Holdings, HomeAnswer, HomeCall, NotCertified, NotJoined, Origin, ReplicaApi,
-    WriteReply,
+    Announcement, ApplyContext, ApplyError, Caller, Certification, Clock, EntryStream,
+    HandshakeError, Holdings, NotCertified, NotJoined, Origin, Packet, ReplicaApi, WriteReply,
 };
 
 use super::nodes::{Disk, Running, equal, eventually, named, three_on};
@@ -93,13 +92,12 @@ impl ReplicaApi for Gate {
         self.inner.read(target, caller, trace)
     }
 
-    async fn call(
-        &self,
-        call: HomeCall,
-        caller: Caller,
-        trace: Option<TraceContext>,
-    ) -> Result<HomeAnswer, ClientError> {
-        self.inner.call(call, caller, trace).await
+    fn receive(&self, packet: Packet) {
+        self.inner.receive(packet);
+    }
+
+    fn closed(&self, peer: NodeId) {
+        self.inner.closed(peer);
     }
 
     fn digest(&self) -> Digest {

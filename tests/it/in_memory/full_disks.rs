@@ -156,6 +156,8 @@ async fn finds(node: &Running, key: &str) -> bool {
 async fn a_home_node_that_lacks_data_for_want_of_space_leaves_calls_to_others() {
     let network = MemoryNetwork::new();
     let (disks, nodes) = three(&network).await;
+    // The others say in their next heartbeats that they can take the role.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     disks[0].fill();
     for key in ["a", "b", "c", "d"] {
         nodes[1].add(key, "v", "2").await.unwrap();

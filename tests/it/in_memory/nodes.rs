@@ -160,7 +160,6 @@ impl Disk {
         let mut settings = NodeSettings::new(cluster, &self.addr, "none:1");
         settings.seeds = seeds.iter().map(|disk| disk.addr.clone()).collect();
         settings.request_timeout = Duration::from_secs(1);
-        settings.batch_writes = !self.id.is_multiple_of(2);
         (settings.tombstone_grace, settings.max_absence) = (self.grace, self.max_absence);
         let knows_others = !settings.seeds.is_empty() || !metadata.members.is_empty();
         let start = Start::decide(last_phase, data, knows_others);

@@ -53,7 +53,9 @@ async fn a_member_that_crashed_and_is_not_reached_serves_and_is_not_ready() {
     block(&network, &three);
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert!(says_why(&three));
-    majority_is(&three, 2).await;
+    // No acknowledgement reaches it.
+    assert_eq!(three.add("k", "v", "1").await.unwrap().verdict, Verdict::Success);
+    assert_eq!(three.add("k", "v", "majority").await.unwrap().verdict, Verdict::Partial);
     majority_is(&one, 2).await;
     unblock(&network, &three);
     three.ready().await;

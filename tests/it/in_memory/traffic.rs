@@ -17,8 +17,8 @@ use lally::domain::{
     LocalData, NodeId, ReadTarget, Start, Summary, Timestamp, Value, Version,
 };
 use lally::ports::{
-    Announcement, Certification, EntryChunk, EntryStream, HomeAnswer, HomeCall, LogRecord, OpLog,
-    Peer, PeerCall, PeerError, PeerStats, PeerTransport, Refusal, WriteReply,
+    Announcement, Certification, EntryChunk, EntryStream, LogRecord, OpLog, Packet, Peer, PeerCall,
+    PeerError, PeerStats, PeerTransport, WriteReply,
 };
 
 use super::nodes::{EPOCH, eventually};
@@ -75,14 +75,18 @@ impl PeerTransport for Counted {
         self.inner.read(peer, target, call).await
     }
 
-    async fn call(
-        &self,
-        peer: &Peer,
-        call: HomeCall,
-        options: PeerCall,
-    ) -> Result<Result<HomeAnswer, Refusal>, PeerError> {
-        self.traffic.count("call", call.key.stored().len());
-        self.inner.call(peer, call, options).await
+    fn send(&self, peers: &[Peer], packet: &Packet) -> Vec<NodeId> {
+        if let lally::ports::Message::Commit(commit) = &packet.message {
+            let bytes = commit.entries.iter().map(KeyedEntry::payload_bytes).sum();
+            for _ in peers {
+                self.traffic.count("write", bytes);
+            }
+        }
+        self.inner.send(peers, packet)
+    }
+
+    fn is_unreachable(&self, peer: NodeId) -> bool {
+        self.inner.is_unreachable(peer)
     }
 
     async fn announce(

@@ -6,7 +6,8 @@
 //!
 //! [`lab`] is the network and its nodes, [`faults`] what is done to them, [`workload`] what clients
 //! do meanwhile, [`history`] what they saw, [`checkers`] whether that was right, [`campaign`] a run
-//! of all that, and the tests. `docs/faults.md` says it for readers of results.
+//! of all that, and the tests. [`one_server`] does the same with Redis clients.
+//! `docs/faults.md` says it for readers of results.
 //!
 //! Not here: disks that fail, more than one fault of processes at a time.
 
@@ -17,5 +18,6 @@ mod counting;
 mod faults;
 mod history;
 mod lab;
+mod one_server;
 mod redis;
 mod workload;

@@ -38,7 +38,7 @@ enum For {
 }
 
 /// Each call with a body, who may make it (docs/security.md), and what it answers to those.
-const CALLS: [(&str, &str, &str, For, u16); 27] = [
+const CALLS: [(&str, &str, &str, For, u16); 28] = [
     ("GET", "/healthz", "", For::Everybody, 200),
     ("GET", "/readyz", "", For::Everybody, 200),
     ("GET", "/openapi.json", "", For::Everybody, 200),
@@ -64,6 +64,7 @@ const CALLS: [(&str, &str, &str, For, u16); 27] = [
     ("GET", "/access", "", For::Readers, 200),
     ("DELETE", "/remove", r#"{"key":"k"}"#, For::Writers, 200),
     ("POST", "/cluster/forget", r#"{"id":"0000000000000001"}"#, For::Admins, 404),
+    ("POST", "/cluster/failover", r#"{"id":"0000000000000001"}"#, For::Admins, 404),
     ("POST", "/admin/compact", "", For::Admins, 200),
     ("PUT", "/admin/log-level", r#"{"level":"info"}"#, For::Admins, 200),
     ("GET", "/admin/backup", "", For::Admins, 200),

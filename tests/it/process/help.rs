@@ -94,6 +94,10 @@ fn every_example_of_a_command_succeeds() {
         for host in ["db-1:3000", "db-2:3000", "db-2.internal:3000"] {
             line = line.replace(host, &http);
         }
+        if line == "lally failover" {
+            // It has nobody to give the role to.
+            line += " || [ $? = 1 ]";
+        }
         if line.starts_with("lally watch") {
             // It runs until it is stopped.
             line = format!("timeout 1 {line} || [ $? = 124 ]");

@@ -383,7 +383,7 @@ fn the_cluster_page_has_the_promised_shape() {
     let reply = client.ask("GET", "/cluster");
     assert_eq!(
         reply.shape(),
-        "{status,cluster,node{id,grpc_addr,http_addr,state,version,keys,memory_bytes},members[],keys,tombstones,digest,horizon}"
+        "{status,cluster,node{id,grpc_addr,http_addr,state,home,version,keys,memory_bytes},members[],keys,tombstones,digest,horizon,term}"
     );
     let cluster = reply.json();
     assert_eq!(cluster["status"], "success");
@@ -394,8 +394,8 @@ fn the_cluster_page_has_the_promised_shape() {
     super::ring::wait_joined([&node, &other]);
     assert_eq!(
         client.ask("GET", "/cluster").shape(),
-        "{status,cluster,node{id,grpc_addr,http_addr,state,version,keys,memory_bytes},\
-         members[{id,grpc_addr,http_addr,state,hints,in_sync,clock_offset_ms,last_heard_ms,lag_ms,version,keys,memory_bytes}],keys,tombstones,digest,horizon}"
+        "{status,cluster,node{id,grpc_addr,http_addr,state,home,version,keys,memory_bytes},\
+         members[{id,grpc_addr,http_addr,state,home,hints,in_sync,clock_offset_ms,last_heard_ms,lag_ms,version,keys,memory_bytes}],keys,tombstones,digest,horizon,term}"
     );
 }
 
@@ -482,6 +482,7 @@ fn answers_have_the_fields_that_the_description_says_and_no_others() {
         ),
         ("Error", client.call("POST", "/get", &written)),
         ("Error", client.call("POST", "/cluster/forget", &nobody)),
+        ("Failover", client.call("POST", "/cluster/failover", &json!({}))),
         ("Compacted", client.ask("POST", "/admin/compact")),
         ("Error", client.ask("GET", "/nothing")),
         ("Error", client.ask("GET", "/add")),
@@ -492,7 +493,7 @@ fn answers_have_the_fields_that_the_description_says_and_no_others() {
             replies.push((name.rsplit('/').next().unwrap(), client.ask("GET", path)));
         }
     }
-    assert_eq!(replies.len(), 27);
+    assert_eq!(replies.len(), 28);
     for (name, reply) in replies {
         assert!(fits(&schemas[name], &reply.json(), schemas), "{name}: {}", reply.body);
     }

@@ -11,12 +11,12 @@
 //! [`system_clock`] (clocks that are wrong), [`faults`] (members that die, hang, or lose their disk), [`names`] (shared names, resolvers that hang), [`large_join`], [`large_log`],
 //! [`forgetting`], [`compaction`], [`backup`], [`bench`], [`full_disk`], [`full_disks`], [`lost_disk`], [`slow_disk`], [`full_memory`], [`overload`], [`crowds`] and [`floods`] (connections and frames without end), [`mutated`] (what was right once), [`mutated_commands`], [`content`] (bytes come
 //! back as they were), [`durable_names`] (what a power cut must not take), [`dataset`],
-//! [`expiry`], [`many_keys`] (listings, batches, imports), [`watching`], [`redis`] (its clients), [`redis_limits`], [`redis_permissions`], [`scripts`], [`ask`] (`lally get` and the like), [`log_commands`], [`log_import`] and [`log_repair`] (`lally log ...`, recovering from peers),
+//! [`expiry`], [`many_keys`] (listings, batches, imports), [`watching`], [`redis`] (its clients), [`one_server`] (what they see of a cluster), [`redis_limits`], [`redis_permissions`], [`scripts`], [`ask`] (`lally get` and the like), [`log_commands`], [`log_import`] and [`log_repair`] (`lally log ...`, recovering from peers),
 //! [`hooks`] (rules, and webhooks), [`log_refusals`] (logs that no node starts on),
 //! [`service_manager`] (what systemd is told), [`traces`] (what a collector is), [`prometheus`] (what it makes of the metrics), [`packaging`] and [`debian`] (containers, services), [`readme`] (what it tells people to type), [`help`] (the examples of `--help`), [`documents`] (every block of every document) and [`campaigns`] (those that take hours).
 //!
 //! The harness: [`node`] runs a process, [`client`] speaks HTTP so plainly that the raw text of an
-//! answer can be checked, [`ring`] starts several nodes and waits for them, [`receiver`] is what webhooks call, [`program`] starts what is not ours, [`terminal`] is a shell to paste into, [`wait`] waits for
+//! answer can be checked, [`ring`] starts several nodes and waits for them, [`redis_load`] is Redis clients with a history, [`receiver`] is what webhooks call, [`program`] starts what is not ours, [`terminal`] is a shell to paste into, [`wait`] waits for
 //! facts, [`frames`] is HTTP/2 by hand, [`mutation`] makes wrong what was right, [`turn`] keeps a small machine from running everything at once.
 
 mod abuse;
@@ -64,6 +64,7 @@ mod mutated_commands;
 pub(super) mod mutation;
 mod names;
 pub(super) mod node;
+pub(super) mod one_server;
 mod operators;
 mod overload;
 mod packaging;
@@ -76,6 +77,7 @@ mod receiver;
 pub(super) mod redis;
 pub(super) mod redis_client;
 mod redis_limits;
+pub(super) mod redis_load;
 mod redis_permissions;
 mod reload;
 pub(super) mod ring;

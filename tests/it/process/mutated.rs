@@ -28,6 +28,7 @@ fn requests() -> Vec<Vec<u8>> {
         with_body("POST /add", r#"{"key":"mutated","value":"a \u00e9\n\ud83e\udd80","quorum":1,"timeout_ms":50}"#),
         with_body("POST /get", r#"{"key":"mutated","consistency":"confirmed","quorum":"all","timeout_ms":50}"#),
         with_body("DELETE /remove", r#"{"key":"mutated","quorum":"majority","timeout_ms":50}"#),
+        with_body("POST /cluster/failover", r#"{"id":"00000000000000ff"}"#),
         with_body("POST /cluster/forget", r#"{"id":"00000000000000ff"}"#),
         "POST /add HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n5\r\n{\"key\r\n13\r\n\":\"k\",\"value\":\"v\"}\r\n0\r\n\r\n".to_owned(),
         "GET /nodes HTTP/1.1\r\nhost: x\r\n\r\nGET /cluster HTTP/1.1\r\n\r\n".to_owned(),
@@ -106,7 +107,10 @@ pub fn messages() -> Vec<(&'static str, Vec<u8>)> {
     ]
     .concat();
     let chunk = [bytes(1, &entry), bytes(1, &entry), varint(2, 5)].concat();
+    let packet = |message| bytes(1, &[fixed(1, 77), fixed(2, 1), varint(3, 2), message].concat());
+    let commit = bytes(7, &[varint(1, 1), bytes(3, &entry)].concat());
     vec![
+        ("Send", [packet(commit), packet(varint(8, 1)), packet(bytes(18, b"question"))].concat()),
         ("Data", [write.clone(), read.clone(), write.clone()].concat()),
         ("Data", [part(20), part(60)].concat()),
         ("Announce", announcement),

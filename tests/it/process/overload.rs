@@ -151,7 +151,7 @@ fn above_the_cap_requests_are_refused_at_once_and_those_below_it_are_answered() 
 }
 
 #[test]
-fn clients_that_write_and_hang_up_have_so_many_writes_under_way_and_no_more() {
+fn clients_that_write_and_hang_up_leave_nothing_that_holds_up_others() {
     allow_open_files(2 * CAP);
     let _alone = Turn::alone();
     let nodes = ring::start(2, &[]);
@@ -164,21 +164,18 @@ fn clients_that_write_and_hang_up_have_so_many_writes_under_way_and_no_more() {
     send_bodies(&mut clients, &nodes[0]);
     drop(clients);
     wait_in_flight(&nodes[0], 0);
-    let reply = eventually("a write is refused", PATIENCE, || {
-        (0..100).for_each(|_| nodes[0].client().send_and_hang_up("/add", &body));
-        let reply = nodes[0].client().add("other", "v");
-        if reply.status == 503 { Ok(reply) } else { Err(reply.body) }
+    (0..CAP).for_each(|_| nodes[0].client().send_and_hang_up("/add", &body));
+    wait_in_flight(&nodes[0], 0);
+    eventually("nothing waits for them", PATIENCE, || {
+        let queued = metric(&nodes[0], "lally_queued_writes");
+        is(queued == 0, queued)
     });
-    refused(&reply, Duration::ZERO);
-    assert!(reply.text("message").contains("disconnected clients"), "{}", reply.body);
-    // Those that had begun when the last place was taken come on top.
-    let unawaited = usize::try_from(metric(&nodes[0], "lally_abandoned_writes")).unwrap();
-    assert!((CAP..2 * CAP).contains(&unawaited), "{unawaited}");
+    nodes[0].client().add("other", "v").succeeded();
     operators_are_served(&nodes[0]);
     nodes[0].client().get_from("k", 1).succeeded();
     nodes[1].signal("CONT");
     ring::wait_joined(&nodes);
-    eventually("writes are taken again", PATIENCE, || {
+    eventually("both take writes again", PATIENCE, || {
         let reply = nodes[0].client().add_to("k", "x", 2);
         is(reply.status == 200 && reply.verdict() == "success", reply.body)
     });

@@ -144,8 +144,7 @@ fn optimistic_transactions_lose_no_update_of_a_field() {
 
 #[test]
 fn what_does_not_fit_into_a_message_to_the_home_node_or_back_loses_nothing() {
-    let mut nodes = ring::start(2, &[REDIS, ["--request-timeout", "10s"]].concat());
-    nodes.sort_by_key(id);
+    let nodes = ring::start(2, &[REDIS, ["--request-timeout", "10s"]].concat());
     let (mut client, long) = (connect(&nodes[1]), "x".repeat(1_000_000));
     let push = format!("RPUSH jobs{}", format!(" {long}").repeat(20));
     assert_eq!(client.call(&push), Reply::Number(20));
@@ -174,7 +173,6 @@ fn what_does_not_fit_into_a_message_to_the_home_node_or_back_loses_nothing() {
 #[test]
 fn without_the_read_quorum_no_lock_is_granted() {
     let mut nodes = ring::start(2, &[REDIS, ["--read-quorum", "majority"]].concat());
-    nodes.sort_by_key(id);
     let mut client = connect(&nodes[0]);
     assert_eq!(client.call("SET first x NX"), Reply::text("OK"));
     nodes[1].kill9();
@@ -222,7 +220,6 @@ fn messages_and_waiting_clients_are_reached_through_other_nodes() {
 #[test]
 fn when_the_home_node_dies_the_others_go_on_with_its_data() {
     let mut nodes = ring::start(3, &REDIS);
-    nodes.sort_by_key(id);
     let mut clients: Vec<_> = nodes[1..].iter().map(connect).collect();
     for client in &mut clients {
         client.call("RPUSH list before");
@@ -244,8 +241,7 @@ fn when_the_home_node_dies_the_others_go_on_with_its_data() {
 
 #[test]
 fn a_write_that_timed_out_does_not_overwrite_a_later_one() {
-    let mut nodes = ring::start(3, &REDIS);
-    nodes.sort_by_key(id);
+    let nodes = ring::start(3, &REDIS);
     let mut client = connect(&nodes[1]);
     // This waits until the node has compared its clock with the others.
     nodes[1].client().add("k", "first").succeeded();
@@ -258,7 +254,6 @@ fn a_write_that_timed_out_does_not_overwrite_a_later_one() {
     assert_eq!(client.call("SET k new"), Reply::text("OK"));
     nodes[0].signal("CONT");
     ring::wait_joined(&nodes);
-    nodes[0].wait_for_log(&["forwarded write dropped"]);
     ring::wait_equal(&nodes);
     assert_eq!(client.call("GET k"), Reply::text("new"));
     assert_eq!(client.call("LLEN jobs"), Reply::Number(1));

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use super::client;
 use super::node::{Node, Setup};
-use super::redis::{REDIS, address, id};
+use super::redis::{REDIS, address};
 use super::redis_client::{Redis, Reply};
 use super::ring;
 use super::wait::{PATIENCE, eventually, is};
@@ -232,8 +232,7 @@ fn a_transaction_may_have_70_000_commands() {
 
 #[test]
 fn large_pops_and_flushes_take_longer_than_the_timeout_and_lose_nothing() {
-    let mut nodes = ring::start(2, &REDIS);
-    nodes.sort_by_key(id);
+    let nodes = ring::start(2, &REDIS);
     let [mut home, mut other] = [0, 1].map(|node| Redis::connect(address(&nodes[node])));
     let fill = |client: &mut Redis, start: &str, value: &str| {
         for first in (0..60_000).step_by(500) {

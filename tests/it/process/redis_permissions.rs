@@ -82,7 +82,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
 /// These only wrap other commands, show at most the names of keys, or have a test of their own.
 const WITHOUT_EXAMPLES: &str = "multi exec discard unwatch eval evalsha eval_ro evalsha_ro script keys scan randomkey dbsize \
     flushdb flushall wait publish subscribe psubscribe unsubscribe punsubscribe pubsub auth hello ping echo select quit reset \
-    client command info config time cluster slowlog latency role lastsave module acl";
+    client command info config time cluster slowlog latency role lastsave module acl readonly readwrite";
 
 /// Two nodes with different rules. Node `n` refuses to read `secret{n}:*` and to change `frozen{n}:*`. One is the home node.
 fn with_different_policies() -> Vec<Node> {

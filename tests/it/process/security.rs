@@ -88,6 +88,7 @@ fn each_endpoint_is_for_its_role_and_says_what_is_missing() {
         ("GET", "/nodes", "", [401, 401, 200, 200, 200]),
         ("GET", "/cluster", "", [401, 401, 200, 200, 200]),
         ("GET", "/cluster/safe-to-stop", "", [401, 401, 200, 200, 200]),
+        ("POST", "/cluster/failover", r#"{"id":"0000000000000001"}"#, [401, 401, 403, 403, 404]),
         ("POST", "/cluster/forget", r#"{"id":"0000000000000001"}"#, [401, 401, 403, 403, 404]),
         ("POST", "/admin/compact", "", [401, 401, 403, 403, 200]),
         ("GET", "/admin/backup", "", [401, 401, 403, 403, 200]),

@@ -58,7 +58,7 @@ fn a_disk_that_falls_behind_stops_acknowledgements_and_not_reads() {
 }
 
 /// With a disk that takes six seconds for the twentieth write into the log, which holds the key `there`.
-fn hanging(setup: &Setup) -> Setup {
+pub fn hanging(setup: &Setup) -> Setup {
     let (segment, _) = file_with(&setup.data_dir(), "there");
     let segment = segment.display().to_string();
     let slow = "inject=write,writev:delay_enter=6000000:when=20";

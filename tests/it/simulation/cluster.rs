@@ -6,10 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use lally::adapters::dash_store::DashStore;
+use lally::adapters::http::ClientOptions;
+use lally::adapters::resp::RedisPrograms;
 use lally::adapters::swim::{Swim, SwimOptions};
 use lally::app::Keyspace;
 use lally::app::{Identity, Node, NodeParts, NodeSettings, StoreScans};
-use lally::domain::{LocalData, NodeId, Phase, Start, Timestamp};
+use lally::domain::{LocalData, NodeId, Phase, QuorumSpec, Start, Timestamp};
 use lally::ports::{ClientApi, Clock, PeerTransport};
 use tokio_util::sync::CancellationToken;
 
@@ -36,6 +38,8 @@ pub struct Cluster {
     pub(super) reckless: bool,
     pub(super) max_hint_bytes: usize,
     forgetfulness: Forgetfulness,
+    /// Of reads and writes, and their timeout.
+    defaults: (QuorumSpec, Duration),
 }
 
 /// How soon removals are forgotten.
@@ -114,8 +118,16 @@ pub struct Running {
     pub id: NodeId,
     pub node: Node,
     pub client: Arc<dyn ClientApi>,
+    pub redis: RedisPrograms,
     pub life: CancellationToken,
     pub(super) store: Arc<Keyspace>,
+}
+
+impl Running {
+    pub fn is_home(&self) -> bool {
+        let status = self.client.cluster();
+        status.home.is_some_and(|home| home.node == self.id)
+    }
 }
 
 /// A clock that is off.
@@ -166,6 +178,21 @@ impl Cluster {
             reckless: world.chance(100),
             max_hint_bytes,
             forgetfulness: Forgetfulness::draw(world),
+            defaults: (QuorumSpec::ONE, REQUEST_TIMEOUT),
+        })
+    }
+
+    /// A cluster with the default settings, except for its quorums.
+    pub fn for_redis(world: &Arc<World>, quorum: QuorumSpec) -> Arc<Self> {
+        let usual = NodeSettings::new("", "", "");
+        Arc::new(Self {
+            max_hint_bytes: usual.max_hint_bytes,
+            forgetfulness: Forgetfulness {
+                grace: usual.tombstone_grace,
+                max_absence: usual.max_absence,
+            },
+            defaults: (quorum, usual.request_timeout),
+            ..Arc::into_inner(Self::new(world)).unwrap()
         })
     }
 
@@ -239,13 +266,15 @@ impl Cluster {
             hooks: Vec::new(),
         };
         let node = Node::new(parts, settings, &metadata, start);
+        let redis = RedisPrograms::new(&ClientOptions::default().into(), metadata.id.as_u64());
+        node.run_programs_of(Arc::new(redis.clone()));
         node.replay().await.unwrap();
         self.network.attach(site, metadata.id, node.replica_api());
         node.start();
         world.note("starts", site, site, Detail::Text(format!("{start:?} as {}", metadata.id)));
         let client = node.client_api();
         let store = Arc::clone(node.keyspace());
-        let running = Arc::new(Running { site, id: metadata.id, node, client, life, store });
+        let running = Arc::new(Running { site, id: metadata.id, node, client, redis, life, store });
         if let Some(place) = self.places().get_mut(&site) {
             place.last_id = Some(running.id);
             place.running = Some(running);
@@ -259,14 +288,15 @@ impl Cluster {
     fn settings(&self, site: Site, seeds: Vec<String>) -> NodeSettings {
         NodeSettings {
             seeds,
-            request_timeout: REQUEST_TIMEOUT,
+            read_quorum: self.defaults.0,
+            write_quorum: self.defaults.0,
+            request_timeout: self.defaults.1,
             peer_timeout: Duration::from_secs(2),
             anti_entropy_interval: Duration::from_secs(4),
             max_hint_bytes: self.max_hint_bytes,
             tombstone_grace: self.forgetfulness.grace,
             max_absence: self.forgetfulness.max_absence,
             random_seed: self.world.pick(0..u64::MAX),
-            batch_writes: site.is_multiple_of(2),
             scans: StoreScans::InPlace,
             ..NodeSettings::new("lally", &Network::addr(site), "none:1")
         }
@@ -390,6 +420,12 @@ impl Cluster {
             drop(suspensions);
         }
         self.freeze(site, lasts);
+    }
+
+    pub fn hang_disk(&self, site: Site, lasts: Duration) {
+        if let Some(place) = self.places().get(&site) {
+            place.disk.hang_until(self.world.now() + lasts);
+        }
     }
 
     pub fn set_disk_full(&self, site: Site, full: bool) {

@@ -42,6 +42,7 @@ struct Contents {
     moved: i64,
     metadata: Option<NodeMetadata>,
     full: bool,
+    hangs_until: Duration,
 }
 
 impl Contents {
@@ -164,6 +165,10 @@ impl Disk {
         contents.cut(0);
     }
 
+    pub fn hang_until(&self, time: Duration) {
+        self.contents().hangs_until = time;
+    }
+
     pub fn set_full(&self, full: bool) {
         self.contents().full = full;
     }
@@ -213,6 +218,10 @@ struct LifeState {
 
 impl OpenDisk {
     async fn alive(&self) {
+        let hangs_for = self.disk.contents().hangs_until.saturating_sub(self.world.now());
+        if !hangs_for.is_zero() {
+            tokio::time::sleep(hangs_for).await;
+        }
         if self.life.is_cancelled() {
             std::future::pending::<()>().await;
         }

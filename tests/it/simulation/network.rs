@@ -153,7 +153,7 @@ impl Network {
     }
 
     /// How long a message takes.
-    fn delay(&self, from: Site, to: Site) -> Duration {
+    pub fn delay(&self, from: Site, to: Site) -> Duration {
         let (slow, stragglers) = {
             let state = self.state();
             let slow = |site| state.slow.get(&site).copied().unwrap_or_default();
@@ -169,7 +169,7 @@ impl Network {
     }
 
     /// Waits for a site that stands still.
-    async fn wait_for(&self, site: Site) {
+    pub async fn wait_for(&self, site: Site) {
         let until = self.state().still_until.get(&site).copied();
         if let Some(until) = until.filter(|until| *until > Instant::now()) {
             tokio::time::sleep_until(until).await;

@@ -173,7 +173,7 @@ async fn lead(cluster: &Arc<Cluster>) -> Result<Duration, String> {
     settled.map_err(|why| format!("never settled: {why}"))
 }
 
-async fn settle(cluster: &Arc<Cluster>, within: Duration) -> Result<Duration, String> {
+pub async fn settle(cluster: &Arc<Cluster>, within: Duration) -> Result<Duration, String> {
     let began = Instant::now();
     while let Some(why) = {
         cluster.look();

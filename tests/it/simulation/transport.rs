@@ -4,7 +4,6 @@
 //! caller waiting until its timeout; a request that is lost is told as unreachable, or not at all.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,14 +11,14 @@ use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use lally::domain::{
     BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, NodeId, ReadTarget,
-    Summary,
+    RoleMessage, Summary,
 };
 use lally::ports::{
-    Announcement, ApplyError, Caller, Certification, ClientError, EntryStream, HandshakeError,
-    HomeAnswer, HomeCall, Origin, Peer, PeerCall, PeerError, PeerStats, PeerTransport, Refusal,
-    ReplicaApi, WriteReply,
+    Announcement, ApplyError, Caller, Certification, EntryStream, HandshakeError, Lane, Message,
+    Origin, Packet, Peer, PeerCall, PeerError, PeerStats, PeerTransport, Relay, ReplicaApi,
+    WriteReply,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -45,7 +44,16 @@ pub struct SimTransport {
     life: CancellationToken,
     /// Calls under way, by the site called.
     calls: Mutex<BTreeMap<Site, Arc<()>>>,
+    lanes: Mutex<BTreeMap<(Site, Lane), mpsc::Sender<Parcel>>>,
+    /// The nodes at whose address nobody has listened, when the last packet came.
+    refused: Arc<Mutex<BTreeMap<NodeId, Site>>>,
 }
+
+/// A packet, its receiver, and when it can arrive.
+type Parcel = (Packet, NodeId, Instant);
+
+/// How long a stream of packets outlasts a cut. Until then, its packets arrive late.
+const STREAM_PATIENCE: Duration = Duration::from_secs(2);
 
 /// What the peer is to do; a duplicate has it done twice.
 type Work<T> =
@@ -68,8 +76,8 @@ impl<T> Clone for Call<T> {
 
 impl SimTransport {
     pub fn new(network: &Network, from: Site, life: &CancellationToken) -> Arc<Self> {
-        let calls = Mutex::default();
-        Arc::new(Self { network: network.clone(), from, life: life.clone(), calls })
+        let (calls, lanes, refused) = Default::default();
+        Arc::new(Self { network: network.clone(), from, life: life.clone(), calls, lanes, refused })
     }
 
     /// One more call is under way to a site, for as long as this is kept.
@@ -187,6 +195,56 @@ async fn carry<T: Send + 'static>(
     reply.send(served).ok();
 }
 
+/// Brings the packets of one lane to their site, in order.
+async fn carry_packets(
+    (network, life): (Network, CancellationToken),
+    (from, to): (Site, Site),
+    refused: Arc<Mutex<BTreeMap<NodeId, Site>>>,
+    mut parcels: mpsc::Receiver<Parcel>,
+) {
+    let (world, mut control_stream) = (Arc::clone(&network.world), None);
+    loop {
+        let parcel = tokio::select! {
+            biased;
+            parcel = parcels.recv() => parcel,
+            () = life.cancelled() => None,
+        };
+        let Some((packet, expected, due)) = parcel else { break };
+        tokio::time::sleep_until(due).await;
+        network.wait_for(from).await;
+        while network.is_cut(from, to) && Instant::now() < due + STREAM_PATIENCE {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        network.wait_for(to).await;
+        if network.is_cut(from, to) || world.chance(network.noise().lost_requests) {
+            continue;
+        }
+        let Some(node) = network.attached(to).filter(|node| node.id == expected) else {
+            refused.lock().unwrap().insert(expected, to);
+            continue;
+        };
+        match &packet.message {
+            Message::Role(RoleMessage::Beat(_) | RoleMessage::Answer(_)) | Message::Ack(_) => {}
+            Message::Role(message) => {
+                world.note("role", from, to, Detail::Text(format!("{message:?}")));
+            }
+            Message::Commit(commit) => {
+                world.note("commit", from, to, Detail::Text(format!("{}", commit.number)));
+            }
+            _ => world.note_quietly(packet.lane as u64),
+        }
+        if packet.lane == Lane::Control && packet.relay == Relay::None {
+            control_stream = Some(packet.from);
+        }
+        node.replica.receive(packet);
+    }
+    if let (Some(sender), Some(node)) =
+        (control_stream, network.attached(to).filter(|_| !network.is_cut(from, to)))
+    {
+        node.replica.closed(sender);
+    }
+}
+
 /// A request that arrives once more.
 async fn repeat<T: Send + 'static>(network: Network, from: Site, call: Call<T>) {
     tokio::time::sleep(network.world.millis(0..3_000)).await;
@@ -234,31 +292,41 @@ impl PeerTransport for SimTransport {
         self.call(Self::to_peer("read", peer, work), detail, call.timeout).await
     }
 
-    async fn call(
-        &self,
-        peer: &Peer,
-        call: HomeCall,
-        options: PeerCall,
-    ) -> Result<Result<HomeAnswer, Refusal>, PeerError> {
-        let detail = Detail::Key(call.key.clone());
-        let caller = self.network.attached(self.from).map(|node| node.id);
-        let caller = Caller { node: caller, ..Caller::default() };
-        // The second copy of a call that arrives twice is dropped, as TCP does. It would count twice.
-        let arrived = Arc::new(AtomicBool::new(false));
-        let work: Work<Result<HomeAnswer, Refusal>> = Arc::new(move |replica| {
-            let (call, arrived) = (call.clone(), Arc::clone(&arrived));
-            Box::pin(async move {
-                if arrived.swap(true, Ordering::Relaxed) {
-                    return std::future::pending().await;
-                }
-                match replica.call(call, caller, options.trace).await {
-                    Ok(answer) => Ok(Ok(answer)),
-                    Err(ClientError::Refused(refusal)) => Ok(Err(refusal)),
-                    Err(error) => Err(PeerError::Rejected(error.to_string())),
-                }
-            })
-        });
-        self.call(Self::to_peer("call", peer, work), detail, options.timeout).await
+    fn send(&self, peers: &[Peer], packet: &Packet) -> Vec<NodeId> {
+        let mut full = Vec::new();
+        for peer in peers.iter().filter(|_| !self.life.is_cancelled()) {
+            let to = Network::site(&peer.addr).expect("an address of this network");
+            let open = || {
+                let ((sender, parcels), refused) =
+                    (mpsc::channel(4_096), Arc::clone(&self.refused));
+                spawn(carry_packets(
+                    (self.network.clone(), self.life.clone()),
+                    (self.from, to),
+                    refused,
+                    parcels,
+                ));
+                sender
+            };
+            let parcel =
+                (packet.clone(), peer.id, Instant::now() + self.network.delay(self.from, to));
+            if self
+                .lanes
+                .lock()
+                .unwrap()
+                .entry((to, packet.lane))
+                .or_insert_with(open)
+                .try_send(parcel)
+                .is_err()
+            {
+                full.push(peer.id);
+            }
+        }
+        full
+    }
+
+    fn is_unreachable(&self, peer: NodeId) -> bool {
+        let site = self.refused.lock().unwrap().get(&peer).copied();
+        site.is_some_and(|site| self.network.attached(site).is_none_or(|node| node.id != peer))
     }
 
     async fn announce(

@@ -119,7 +119,6 @@ async fn live(place: Arc<Place>) -> turmoil::Result {
     let (metadata, last_phase) = identity.claim(place.metadata.as_ref(), LocalData::All).await?;
     let mut random = StdRng::seed_from_u64(place.seed ^ metadata.generation << 8);
     let mut settings = NodeSettings::new("lally", &addr, "none:1");
-    settings.batch_writes = place.site.is_multiple_of(2);
     let founds = place.site == 0 && last_phase.is_none();
     let others = (0..NODES).filter(|other| *other != place.site && !founds);
     settings.seeds = others.map(|other| format!("{}:{PORT}", host(other))).collect();

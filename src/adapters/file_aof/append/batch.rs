@@ -38,8 +38,8 @@ impl Batch {
     pub(crate) fn add(&mut self, records: &[LogRecord], done: Option<ResultSender>) {
         for record in records {
             self.marks.raise(record);
-            self.records.push(record);
         }
+        self.records.push_append(records);
         self.appends.push(Append {
             records: records.len(),
             holds_values: records.iter().any(LogRecord::holds_value),

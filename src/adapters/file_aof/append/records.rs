@@ -7,7 +7,9 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 
 use crate::adapters::file_aof::files::disk::Disk;
-use crate::adapters::file_aof::files::format::{encode_around, encode_unnumbered, number};
+use crate::adapters::file_aof::files::format::{
+    encode_around, encode_unnumbered, number, set_continues,
+};
 use crate::domain::Value;
 use crate::ports::LogRecord;
 
@@ -28,7 +30,7 @@ pub(crate) struct Records {
 
 impl Records {
     /// Adds a record, without its sequence.
-    pub(crate) fn push(&mut self, record: &LogRecord) {
+    fn push(&mut self, record: &LogRecord) {
         self.starts.push(self.own.len());
         if let LogRecord::Write(write) = record
             && let Some(value) = write.entry.value()
@@ -39,6 +41,17 @@ impl Records {
             self.shared_bytes += value.as_bytes().len();
         } else {
             encode_unnumbered(record, &mut self.own);
+        }
+    }
+
+    /// Adds the records of one append.
+    pub(crate) fn push_append(&mut self, records: &[LogRecord]) {
+        for (count, record) in (1..).zip(records) {
+            let start = self.own.len();
+            self.push(record);
+            if count < records.len() {
+                set_continues(self.own.get_mut(start..).unwrap_or_default());
+            }
         }
     }
 

@@ -418,6 +418,16 @@ mod tests {
         bytes
     }
 
+    /// The first two records, as one append.
+    fn encoded_pair() -> Vec<u8> {
+        use crate::adapters::file_aof::files::format;
+        let mut bytes = encoded(&[record(1)]);
+        format::set_continues(&mut bytes);
+        format::number(&mut bytes, 1, 7);
+        encode(&record(2), 2, 7, &mut bytes);
+        bytes
+    }
+
     #[tokio::test]
     async fn what_was_acknowledged_is_in_the_file() {
         for policy in [FsyncPolicy::Always, FsyncPolicy::EverySec, FsyncPolicy::Never] {
@@ -897,7 +907,7 @@ mod tests {
     async fn a_batch_larger_than_the_queue_is_taken_by_an_empty_one() {
         let log = start(FsyncPolicy::Never, 10, Faulty::default());
         log.writer.append(&[record(1), record(2)]).await.unwrap();
-        assert_eq!(log.disk.lock().bytes, encoded(&[record(1), record(2)]));
+        assert_eq!(log.disk.lock().bytes, encoded_pair());
     }
 
     #[tokio::test]
@@ -933,7 +943,7 @@ mod tests {
             assert_eq!(switched, NextSegment { number: 2, first_sequence: 3, older_bytes });
             assert!(log.writer.stats().syncs.count() >= before + 2);
             log.writer.append(&[record(3)]).await.unwrap();
-            assert_eq!(log.disk.lock().bytes, encoded(&[record(1), record(2)]));
+            assert_eq!(log.disk.lock().bytes, encoded_pair());
             let mut expected = Vec::new();
             encode(&record(3), 3, 7, &mut expected);
             let second = Arc::clone(&next.disks.lock()[0]);

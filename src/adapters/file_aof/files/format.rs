@@ -5,7 +5,7 @@
 //! 1. payload length, `u32`
 //! 2. kind, `u8`: 1 = write, 2 = clock bound, 3 = horizon, 4 = expunged version, 5 = end of a snapshot, 6 = restamped
 //!    version
-//! 3. flags, `u8`, 0
+//! 3. flags, `u8`: 1 = the next record belongs to the same append, which a replay visits as a whole or not at all
 //! 4. reserved, `u16`, 0
 //! 5. sequence, `u64`: rises by one from record to record, across segments
 //! 6. CRC32C of the segment's salt and fields 1 to 5, `u32`
@@ -53,6 +53,8 @@ const FIELD_UNTIL: u32 = 7;
 pub(crate) struct Header {
     pub(crate) payload_bytes: usize,
     pub(crate) kind: u8,
+    /// Whether its append has another record.
+    pub(crate) continues: bool,
     pub(crate) sequence: u64,
 }
 
@@ -145,7 +147,7 @@ fn encode_framed_around(
     let payload_crc = crc32c::crc32c_append(crc32c::crc32c(beginning), end);
     let place = out.len();
     out.extend_from_slice(&payload_crc.to_le_bytes());
-    let fields = encode_fields(Header { payload_bytes, kind, sequence: 0 });
+    let fields = encode_fields(Header { payload_bytes, kind, continues: false, sequence: 0 });
     if let Some(head) = out.get_mut(start..start + fields.len()) {
         head.copy_from_slice(&fields);
     }
@@ -162,6 +164,11 @@ pub(crate) fn encode_around(write: &KeyedEntry, value: &Value, out: &mut Vec<u8>
     })
 }
 
+/// Says that another record of the same append follows the one at the beginning of these bytes. Must come before [`number`].
+pub(crate) fn set_continues(record: &mut [u8]) {
+    record.get_mut(5).into_iter().for_each(|flags| *flags = 1);
+}
+
 /// Sets or changes the sequence of the record at the beginning of these bytes.
 pub(crate) fn number(record: &mut [u8], sequence: u64, salt: u64) {
     if let Some(head) = record.first_chunk_mut::<HEADER_BYTES>() {
@@ -175,7 +182,7 @@ pub(crate) fn decode_header(bytes: &[u8; HEADER_BYTES], salt: u64) -> Option<Hea
     // Cheap checks first, because the search for intact records after damage tries every offset.
     let plausible = (KIND_WRITE..=KIND_RESTAMPED).contains(&header.kind)
         && header.payload_bytes <= MAX_PAYLOAD_BYTES
-        && bytes.get(5..8) == Some(&[0; 3]);
+        && bytes.get(6..8) == Some(&[0; 2]);
     (plausible && encode_header(header, salt) == *bytes).then_some(header)
 }
 
@@ -235,17 +242,19 @@ fn encode_header(header: Header, salt: u64) -> [u8; HEADER_BYTES] {
 
 fn encode_fields(header: Header) -> [u8; FIELDS_BYTES] {
     let payload_bytes = u32::try_from(header.payload_bytes).unwrap_or(u32::MAX);
-    let low = u64::from(payload_bytes) | u64::from(header.kind) << 32;
+    let low =
+        u64::from(payload_bytes) | u64::from(header.kind) << 32 | u64::from(header.continues) << 40;
     (u128::from(low) | u128::from(header.sequence) << 64).to_le_bytes()
 }
 
 /// Decodes a header without verifying its checksum.
 fn read_fields(header: &[u8; HEADER_BYTES]) -> Header {
     let fields = header.first_chunk::<FIELDS_BYTES>().copied().unwrap_or_default();
-    let [a, b, c, d, kind, _, _, _, sequence @ ..] = fields;
+    let [a, b, c, d, kind, flags, _, _, sequence @ ..] = fields;
     Header {
         payload_bytes: u32::from_le_bytes([a, b, c, d]) as usize,
         kind,
+        continues: flags == 1,
         sequence: u64::from_le_bytes(sequence),
     }
 }
@@ -379,7 +388,12 @@ mod tests {
 
     #[test]
     fn a_length_beyond_every_limit_is_refused() {
-        let header = Header { payload_bytes: MAX_PAYLOAD_BYTES + 1, kind: KIND_WRITE, sequence: 1 };
+        let header = Header {
+            continues: false,
+            payload_bytes: MAX_PAYLOAD_BYTES + 1,
+            kind: KIND_WRITE,
+            sequence: 1,
+        };
         assert_eq!(decode_header(&encode_header(header, 2), 2), None);
     }
 }

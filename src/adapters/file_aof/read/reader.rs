@@ -5,6 +5,8 @@
 //! **damage**: acknowledged data is unreadable, and truncating there would lose everything after it. So before a tail
 //! is called torn, the rest of the file is searched for a later record that verifies.
 //!
+//! A torn tail begins with the first record of its append.
+//!
 //! Caveat: damage to the very last record cannot be told from a torn write of it.
 
 use std::fs::File;
@@ -85,9 +87,17 @@ fn read_file(
         return Err(corrupt(path, 0, "the file before this one is missing or incomplete"));
     }
     let mut records = Records::new(path, &file, &header)?;
+    // Where the last complete append ends, and the records after that.
+    let (mut complete, mut unfinished) = ((records.offset, records.sequence), Vec::new());
     while let Some(record) = records.next()? {
-        progress.count(records.offset);
-        visit(record);
+        unfinished.push(record);
+        if !records.continues {
+            complete = (records.offset, records.sequence);
+            for record in unfinished.drain(..) {
+                progress.count(records.offset);
+                visit(record);
+            }
+        }
     }
     let mut end = End {
         path: path.to_owned(),
@@ -105,6 +115,10 @@ fn read_file(
         end.next_sequence = end.header.first_sequence;
     } else if end.torn_bytes > 0 {
         refuse_damage(&file, length, &end)?;
+    }
+    if !unfinished.is_empty() {
+        (end.valid_bytes, end.next_sequence) = complete;
+        end.torn_bytes = length.saturating_sub(end.valid_bytes);
     }
     progress.finish_file(end.valid_bytes);
     Ok(end)
@@ -146,6 +160,8 @@ pub(crate) struct Records<'a> {
     kind: FileKind,
     /// Whether the end of a snapshot was read.
     pub(crate) is_ended: bool,
+    /// Whether the append of the last record has another one.
+    continues: bool,
     payload: Vec<u8>,
 }
 
@@ -163,7 +179,7 @@ impl<'a> Records<'a> {
         // The records of a snapshot are numbered from 1.
         let sequence = if kind == FileKind::Snapshot { 1 } else { header.first_sequence };
         let (is_ended, payload) = (false, Vec::new());
-        Ok(Self { path, input, salt, offset, sequence, kind, is_ended, payload })
+        Ok(Self { path, input, salt, offset, sequence, kind, is_ended, continues: false, payload })
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<LogRecord>, LogError> {
@@ -201,7 +217,7 @@ impl<'a> Records<'a> {
             Piece::Record(_) | Piece::End(_) => {}
         }
         self.offset += (HEADER_BYTES + header.payload_bytes + TRAILER_BYTES) as u64;
-        self.sequence += 1;
+        (self.sequence, self.continues) = (self.sequence + 1, header.continues);
         match piece {
             Piece::Record(record) => Ok(Some(record)),
             Piece::End(_) => {

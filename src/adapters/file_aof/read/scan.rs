@@ -3,6 +3,7 @@
 //! A replay stops at the first byte that does not verify. A scan continues, to show how much is damaged, and for
 //! repairs. Up to that byte both give the same result: `tests/it/contracts/log_sweep.rs` compares them.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -38,6 +39,7 @@ pub(crate) enum Found {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Scan<'a> {
     window: Window<'a>,
     kind: FileKind,
@@ -51,6 +53,10 @@ pub(crate) struct Scan<'a> {
     is_ended: bool,
     /// Whether the scan is complete.
     is_done: bool,
+    /// Whether the append of the last record has another one.
+    continues: bool,
+    /// What was read ahead, to see whether an append is complete.
+    ahead: VecDeque<Found>,
 }
 
 impl<'a> Scan<'a> {
@@ -66,6 +72,8 @@ impl<'a> Scan<'a> {
             is_damaged: false,
             is_ended: false,
             is_done: false,
+            continues: false,
+            ahead: VecDeque::new(),
         }
     }
 
@@ -87,6 +95,8 @@ impl<'a> Scan<'a> {
             is_damaged: true,
             is_ended: false,
             is_done: false,
+            continues: false,
+            ahead: VecDeque::new(),
         };
         let first = if has_salt { scan.window.find(0, scan.salt, 0)? } else { None };
         scan.offset = first.unwrap_or(length);
@@ -102,6 +112,25 @@ impl<'a> Scan<'a> {
 
     /// The next record or damage. `None` at the end of the file.
     pub(crate) fn next(&mut self) -> io::Result<Option<Found>> {
+        let (begin, sequence) = (self.offset, self.sequence);
+        while self.ahead.is_empty()
+            || (self.continues && matches!(self.ahead.back(), Some(Found::Record(_))))
+        {
+            match self.read()? {
+                None | Some(Found::Torn { .. }) if !self.ahead.is_empty() => {
+                    (self.ahead, self.sequence, self.continues) =
+                        (VecDeque::new(), sequence, false);
+                    return Ok(Some(Found::Torn { bytes: begin..self.window.length }));
+                }
+                Some(found) => self.ahead.push_back(found),
+                None => break,
+            }
+        }
+        self.continues = false;
+        Ok(self.ahead.pop_front())
+    }
+
+    fn read(&mut self) -> io::Result<Option<Found>> {
         loop {
             if self.is_done {
                 return Ok(None);
@@ -123,7 +152,7 @@ impl<'a> Scan<'a> {
                 return Ok(Some(self.damage(here..here, reason)));
             }
             let piece = decode_payload(header.kind, payload);
-            self.offset = behind;
+            (self.offset, self.continues) = (behind, header.continues);
             self.sequence = header.sequence.checked_add(1);
             match piece {
                 Ok(Piece::Record(record)) => return Ok(Some(Found::Record(record))),

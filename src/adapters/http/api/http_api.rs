@@ -181,6 +181,13 @@ impl HttpApi {
         self.finish(call, started, result).2
     }
 
+    pub(crate) async fn failover(
+        &self,
+        request: Request,
+    ) -> std::result::Result<crate::domain::Home, ApiError> {
+        Ok(self.api.failover(fields::parse_heir(&self.whole_body(request).await?.0)?).await?)
+    }
+
     pub(crate) async fn forget(
         &self,
         request: Request,

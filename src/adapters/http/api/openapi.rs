@@ -284,6 +284,7 @@ mod tests {
                 "CountRequest" => many_fields::parse_count(&bytes).map(drop),
                 "CopiesRequest" => fields::parse_copies(&bytes).map(drop),
                 "LogLevelRequest" => fields::parse_level(&bytes).map(drop),
+                "FailoverRequest" => fields::parse_heir(&bytes).map(drop),
                 _ => fields::parse_id(&bytes).map(drop),
             }
         };
@@ -291,7 +292,7 @@ mod tests {
         let schemas = schemas.as_object().unwrap();
         let requests: Vec<_> =
             schemas.iter().filter(|(name, _)| name.ends_with("Request")).collect();
-        assert_eq!(requests.len(), 12);
+        assert_eq!(requests.len(), 13);
         for (name, schema) in requests {
             let mut properties = schema["properties"].as_object().unwrap().clone();
             if name == "AddRequest" {

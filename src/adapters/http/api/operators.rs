@@ -43,6 +43,16 @@ pub(crate) async fn cluster(State(http_api): State<Arc<HttpApi>>) -> Response<Re
     render_cluster::cluster(&http_api.api.cluster())
 }
 
+pub(crate) async fn failover(
+    State(http_api): State<Arc<HttpApi>>,
+    request: Request,
+) -> Response<ResponseBody> {
+    match http_api.failover(request).await {
+        Ok(home) => render_cluster::failover(home),
+        Err(refusal) => render::refusal(&refusal),
+    }
+}
+
 pub(crate) async fn forget(
     State(http_api): State<Arc<HttpApi>>,
     request: Request,

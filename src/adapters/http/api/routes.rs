@@ -232,6 +232,17 @@ pub(crate) const ROUTES: &[Route] = &[
         ..call(("GET", "/cluster"), READ, ("cluster", "The cluster as this node sees it"))
     },
     Route {
+        handler: |method| on(method, operators::failover),
+        request: Some(Content::Schema("FailoverRequest")),
+        response: Content::Schema("Failover"),
+        errors: &[NotFound, Conflict, NotReady, ShuttingDown],
+        ..call(
+            ("POST", "/cluster/failover"),
+            ADMIN,
+            ("failover", "Moves the role of the home node to another member"),
+        )
+    },
+    Route {
         handler: |method| on(method, operators::forget),
         request: Some(Content::Schema("ForgetRequest")),
         errors: &[NotFound, Conflict, NotReady, ShuttingDown],

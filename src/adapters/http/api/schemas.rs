@@ -177,6 +177,8 @@ pub(super) fn schemas() -> Value {
         "CopiesRequest": request(&["key"], json!({
             "key": key, "member": member, "timeout_ms": timeout })),
         "LogLevelRequest": request(&["level"], json!({ "level": level })),
+        "FailoverRequest": request(&[], json!({ "id": node_id })),
+        "Failover": answer(json!({ "status": success, "home": node_id, "term": count })),
         "ForgetRequest": request(&["id"], json!({ "id": forgotten })),
         "Answer": with_optional(with_optional(answer(json!({
             "status": verdict, "key": stored_key, "value": stored_value, "timestamp": written,
@@ -207,12 +209,12 @@ pub(super) fn schemas() -> Value {
             "status": success,
             "cluster": text,
             "node": answer(json!({
-                "id": node_id, "grpc_addr": text, "http_addr": text, "state": state, "version": text,
+                "id": node_id, "grpc_addr": text, "http_addr": text, "state": state, "home": flag, "version": text,
                 "keys": count, "memory_bytes": count })),
             "members": { "type": "array", "items": reference("Member") },
-            "keys": count, "tombstones": count, "digest": node_id, "horizon": time })),
+            "keys": count, "tombstones": count, "digest": node_id, "horizon": time, "term": count })),
         "Member": answer(json!({
-            "id": node_id, "grpc_addr": text, "http_addr": text, "state": state,
+            "id": node_id, "grpc_addr": text, "http_addr": text, "state": state, "home": flag,
             "hints": count, "in_sync": flag,
             "clock_offset_ms": { "type": ["integer", "null"] },
             "last_heard_ms": optional_count, "lag_ms": optional_count, "version": optional_text,

@@ -343,6 +343,7 @@ mod tests {
             ttl: None,
             condition: None,
             has_redis_limits: false,
+            is_local: false,
             trace: TraceContext::parse(TRACEPARENT),
         };
         api.expect_get()
@@ -635,6 +636,8 @@ mod tests {
         let state = MemberState::Suspect;
         ClusterStatus {
             cluster: "lally".into(),
+            home: Some(crate::domain::Home { node: member(2).id, term: 3 }),
+            term: 3,
             node: NodeStatus {
                 member: member(1),
                 state: MemberState::Alive,
@@ -676,12 +679,12 @@ mod tests {
             concat!(
                 r#"{"status":"success","cluster":"lally","#,
                 r#""node":{"id":"0000000000000001","grpc_addr":"10.0.0.1:50071","#,
-                r#""http_addr":"10.0.0.1:3000","state":"alive","version":"1.2.3","keys":10,"memory_bytes":2000},"#,
+                r#""http_addr":"10.0.0.1:3000","state":"alive","home":false,"version":"1.2.3","keys":10,"memory_bytes":2000},"#,
                 r#""members":[{"id":"0000000000000002","grpc_addr":"10.0.0.2:50071","#,
-                r#""http_addr":"10.0.0.2:3000","state":"suspect","hints":7,"in_sync":false,"clock_offset_ms":-1500,"#,
+                r#""http_addr":"10.0.0.2:3000","state":"suspect","home":true,"hints":7,"in_sync":false,"clock_offset_ms":-1500,"#,
                 r#""last_heard_ms":700,"lag_ms":9500,"version":null,"keys":null,"memory_bytes":null}],"#,
                 r#""keys":10,"tombstones":2,"digest":"0000000000000000","#,
-                r#""horizon":"1970-01-01T00:00:01.500000000Z"}"#
+                r#""horizon":"1970-01-01T00:00:01.500000000Z","term":3}"#
             )
         );
     }

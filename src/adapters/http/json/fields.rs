@@ -121,6 +121,14 @@ pub(crate) fn parse_id(body: &[u8]) -> Result<NodeId, ApiError> {
     fields.id.parse().map_err(|wrong: InvalidNodeId| refuse(wrong))
 }
 
+/// Parses `{"id"}` or `{}`.
+pub(crate) fn parse_heir(body: &[u8]) -> Result<Option<NodeId>, ApiError> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct NoFields {}
+    if parse::<NoFields>(body, ID_FORM, "").is_ok() { Ok(None) } else { parse_id(body).map(Some) }
+}
+
 /// Parses `{"level"}`.
 pub(crate) fn parse_level(body: &[u8]) -> Result<LogLevel, ApiError> {
     let fields: LevelFields<'_> = parse(body, LEVEL_FORM, "")?;
@@ -377,6 +385,7 @@ pub(super) const fn options(
         ttl,
         condition,
         has_redis_limits: false,
+        is_local: false,
         trace: None,
     }
 }

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
 
 use crate::adapters::http::client::download::EXPECTED_BYTES;
-use crate::domain::{Member, MemberState, StopRisk};
+use crate::domain::{Home, Member, MemberState, StopRisk};
 use crate::ports::{BackupStream, ClusterStatus, Compacted, Holdings};
 
 use super::json_text::push_text;
@@ -29,14 +29,14 @@ pub(crate) fn cluster(status: &ClusterStatus) -> Response<ResponseBody> {
     out.extend_from_slice(br#"{"status":"success","cluster":"#);
     push_text(&mut out, &status.cluster);
     out.extend_from_slice(br#","node":{"#);
-    push_member(&mut out, &status.node.member, status.node.state);
+    push_member(&mut out, &status.node.member, status.node.state, status.home);
     out.extend_from_slice(br#","version":"#);
     push_text(&mut out, &status.node.version);
     push_holdings(&mut out, Some(status.store.holdings()));
     out.extend_from_slice(br#"},"members":["#);
     push_list(&mut out, &status.members, |out, other| {
         out.push(b'{');
-        push_member(out, &other.member, other.state);
+        push_member(out, &other.member, other.state, status.home);
         out.extend_from_slice(br#","hints":"#);
         push_number(out, other.hints);
         out.extend_from_slice(if other.in_sync {
@@ -65,8 +65,18 @@ pub(crate) fn cluster(status: &ClusterStatus) -> Response<ResponseBody> {
     push_text(&mut out, &status.digest.to_string());
     out.extend_from_slice(br#","horizon":"#);
     push_optional_timestamp(&mut out, status.horizon);
+    out.extend_from_slice(br#","term":"#);
+    push_number(&mut out, status.term);
     out.push(b'}');
     json(StatusCode::OK, out)
+}
+
+/// The response to `/cluster/failover`.
+pub(crate) fn failover(Home { node, term }: Home) -> Response<ResponseBody> {
+    json(
+        StatusCode::OK,
+        format!(r#"{{"status":"success","home":"{node}","term":{term}}}"#).into_bytes(),
+    )
 }
 
 /// The response to `/cluster/safe-to-stop`.
@@ -121,7 +131,7 @@ pub(crate) const fn state_name(state: MemberState) -> &'static str {
     }
 }
 
-fn push_member(out: &mut Vec<u8>, member: &Member, state: MemberState) {
+fn push_member(out: &mut Vec<u8>, member: &Member, state: MemberState, home: Option<Home>) {
     out.extend_from_slice(br#""id":"#);
     push_text(out, &member.id.to_string());
     out.extend_from_slice(br#","grpc_addr":"#);
@@ -130,6 +140,8 @@ fn push_member(out: &mut Vec<u8>, member: &Member, state: MemberState) {
     push_text(out, &member.http_addr);
     out.extend_from_slice(br#","state":"#);
     push_text(out, state_name(state));
+    let is_home = home.is_some_and(|home| home.node == member.id);
+    out.extend_from_slice(if is_home { br#","home":true"# } else { br#","home":false"# });
 }
 
 fn push_holdings(out: &mut Vec<u8>, holdings: Option<Holdings>) {

@@ -18,8 +18,8 @@ use tokio::time::Instant;
 use crate::adapters::http::json::render_cluster::state_name;
 use crate::domain::MemberState;
 use crate::ports::{
-    ClientApi, ComparisonStats, LogStats, MemberStatus, NodeStats, PeerError, ReloadStats,
-    ReplyTimes, SyncTimes,
+    ClientApi, ClusterStatus, ComparisonStats, LogStats, MemberStatus, NodeStats, PeerError,
+    ReloadStats, ReplyTimes, SyncTimes,
 };
 
 use super::delivery_metrics;
@@ -74,7 +74,9 @@ impl Collector for Scrape {
         self.encode_requests(&mut encoder)?;
         self.encode_latencies(&mut encoder)?;
         self.encode_slow(&mut encoder)?;
-        let members = self.api.cluster().members;
+        let cluster = self.api.cluster();
+        Self::encode_home(&cluster, &mut encoder)?;
+        let members = cluster.members;
         Self::encode_members(&members, &mut encoder)?;
         Self::encode_lags(&members, &mut encoder)?;
         Self::encode_peers(&members, &mut encoder)?;
@@ -162,6 +164,22 @@ impl Scrape {
             family.encode_family(&[("member", id.as_str())])?.encode_gauge(&member.hints)?;
         }
         Self::encode_clocks(encoder, members)
+    }
+
+    fn encode_home(cluster: &ClusterStatus, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let is_home = cluster.home.is_some_and(|home| home.node == cluster.node.member.id);
+        for (name, help, value) in [
+            ("home", "1 if this node is the home node, else 0", u64::from(is_home)),
+            (
+                "home_known",
+                "1 if this node is the home node or hears it, else 0",
+                u64::from(cluster.home.is_some()),
+            ),
+            ("home_term", "The term of the home node", cluster.term),
+        ] {
+            encoder.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&value)?;
+        }
+        Ok(())
     }
 
     fn encode_lags(members: &[MemberStatus], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
@@ -278,9 +296,9 @@ impl Scrape {
             ("http_connections", "Open connections", connections),
             ("http_bodies_awaited", "Requests whose bodies are still arriving", awaited),
             (
-                "abandoned_writes",
-                "Writes in progress whose clients disconnected",
-                stats.abandoned_writes,
+                "queued_writes",
+                "Commands that wait for those before them to be logged",
+                stats.queued_writes,
             ),
             ("peer_connections", "Open connections of peers", stats.peer_connections.open),
             ("uptime_seconds", "Time since this node started", self.since.elapsed().as_secs()),
@@ -428,6 +446,8 @@ mod tests {
         });
         api.expect_cluster().returning(|| ClusterStatus {
             cluster: "lally".into(),
+            home: None,
+            term: 0,
             node: NodeStatus { member: member(1), state: MemberState::Alive, version: "1".into() },
             members: vec![MemberStatus {
                 member: member(2),

@@ -386,8 +386,23 @@ mod tests {
             Err(crate::ports::ClientError::ShuttingDown)
         }
 
-        async fn publish(&self, _: bytes::Bytes) -> u64 {
-            0
+        async fn wait_for_copies(
+            &self,
+            _: u32,
+            _: RequestOptions,
+        ) -> Result<u32, crate::ports::ClientError> {
+            Ok(0)
+        }
+
+        async fn ask_all(&self, _: bytes::Bytes) -> Vec<bytes::Bytes> {
+            Vec::new()
+        }
+
+        async fn failover(
+            &self,
+            _: Option<crate::domain::NodeId>,
+        ) -> Result<crate::domain::Home, crate::ports::FailoverError> {
+            Err(crate::ports::FailoverError::NoHeir)
         }
 
         fn wait_for_change(&self, _: Vec<Key>) -> Box<dyn crate::ports::ChangeWaiter> {

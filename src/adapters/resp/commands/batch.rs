@@ -126,8 +126,9 @@ impl Batch {
         )
     }
 
-    pub(crate) fn has_scripts(&self) -> bool {
-        self.commands.iter().any(|(command, _)| command.group == "scripting")
+    /// Whether any command looks at the data. `PING` does not.
+    pub(crate) fn reads(&self) -> bool {
+        self.commands.iter().any(|(command, _)| command.has(Flags::READS))
     }
 
     /// Appends the replies in an answer to `out`. Returns the rest of the answer: the outcomes, one byte for each command. That
@@ -234,21 +235,14 @@ impl Program for Batch {
         self.buffer.len() + POPPED.0 * counts.fold(0, |all, count| POPPED.1.min(all + count))
     }
 
-    fn keys(&self) -> Vec<Key> {
-        let mut keys: Vec<Key> = self.watched.iter().flat_map(WatchedKeys::keys).cloned().collect();
-        for (command, range) in &self.commands {
-            let arguments: Vec<&[u8]> = self.arguments_of(range).collect();
-            let names = command.keys.of(&arguments).into_iter();
-            keys.extend(names.filter_map(|name| databases::key(self.caller.db, name).ok()));
-        }
-        keys.sort_unstable();
-        keys.dedup();
-        keys
+    fn is_slow(&self) -> bool {
+        self.commands.iter().any(|(command, _)| command.group == "scripting")
     }
 
     fn encode(&self) -> Bytes {
         let Caller { db, is_resp3, is_waiting, access } = &self.caller;
-        let mut out = vec![FORM];
+        let mut out = Vec::with_capacity(64 + self.buffer.len().min(1 << 16));
+        out.put_u8(FORM);
         let text = |out: &mut Vec<u8>, text: &[u8]| {
             out.put_u32(u32::try_from(text.len()).unwrap_or(u32::MAX));
             out.put_slice(text);
@@ -291,7 +285,7 @@ pub(crate) fn decode(server: &Arc<Shared>, bytes: &Bytes) -> Option<Batch> {
         let (text, behind) = rest.split_at_checked(len)?;
         let place = bytes.len() - rest.len();
         *rest = behind;
-        Some((text.to_vec(), place..place + len))
+        Some(place..place + text.len())
     };
     if rest.try_get_u8().ok()? != FORM {
         return None;
@@ -304,7 +298,7 @@ pub(crate) fn decode(server: &Arc<Shared>, bytes: &Bytes) -> Option<Batch> {
     let (mut prefixes, mut denied) = (Vec::new(), Vec::new());
     for texts in [&mut prefixes, &mut denied] {
         for _ in 0..rest.try_get_u32().ok()? {
-            texts.push(String::from_utf8(text(&mut rest)?.0).ok()?);
+            texts.push(String::from_utf8(bytes.get(text(&mut rest)?)?.to_vec()).ok()?);
         }
     }
     let access = if prefixes.is_empty() {
@@ -320,18 +314,18 @@ pub(crate) fn decode(server: &Arc<Shared>, bytes: &Bytes) -> Option<Batch> {
     if watched > 0 {
         let mut keys = WatchedKeys::new();
         for _ in 1..watched {
-            let key = Key::from_stored(&text(&mut rest)?.0).ok()?;
+            let key = Key::from_stored(bytes.get(text(&mut rest)?)?).ok()?;
             keys.insert(key, Watched::decode(&mut rest)?);
         }
         batch.watched = Some(keys);
     }
     for _ in 0..rest.try_get_u32().ok()? {
-        let mut arguments = Vec::new();
+        let begun = batch.arguments.len();
         for _ in 0..rest.try_get_u32().ok()? {
-            arguments.push(text(&mut rest)?.1);
+            batch.arguments.push(text(&mut rest)?);
         }
-        let name = bytes.get(arguments.first()?.clone())?;
-        batch.push(Command::find(name)?, arguments);
+        let name = bytes.get(batch.arguments.get(begun)?.clone())?;
+        batch.commands.push((Command::find(name)?, begun..batch.arguments.len()));
     }
     rest.is_empty().then_some(batch)
 }
@@ -348,7 +342,6 @@ pub(crate) fn code(outcome: u8) -> Option<Code> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::joint::{self, JointProgram};
     use super::*;
     use crate::domain::Timestamp;
     use proptest::prelude::{ProptestConfig, any, prop_assert, proptest};
@@ -366,27 +359,12 @@ mod tests {
     }
 
     #[test]
-    fn several_batches_survive_it_too_and_nothing_else_is_taken_for_them() {
-        let server = Arc::default();
-        let sent = JointProgram(vec![Arc::new(batch()), Arc::new(batch())]);
-        let bytes = sent.encode();
-        let received = joint::decode(&server, &bytes).unwrap();
-        assert_eq!((received.encode(), received.keys()), (bytes.clone(), sent.keys()));
-        for len in [1, 3, 7, bytes.len() / 2, bytes.len() - 1] {
-            assert!(
-                joint::decode(&server, &bytes.slice(..len)).is_none_or(|cut| cut.keys().is_empty())
-            );
-        }
-        assert!(joint::decode(&server, &Bytes::from_static(b"\x02\xff\xff\xff\xff")).is_none());
-    }
-
-    #[test]
     fn a_batch_survives_its_way_to_another_node() {
         let (sent, server) = (batch(), Arc::default());
         let received = decode(&server, &sent.encode()).unwrap();
         assert_eq!((&received.caller, &received.watched), (&sent.caller, &sent.watched));
-        assert_eq!((received.encode(), received.keys()), (sent.encode(), sent.keys()));
-        assert!(received.writes() && received.keys().len() == 2);
+        assert_eq!(received.encode(), sent.encode());
+        assert!(received.writes() && received.commands.len() == 2);
     }
 
     proptest! {

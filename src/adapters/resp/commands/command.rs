@@ -135,9 +135,9 @@ pub(crate) enum SessionCall {
     Latency,
     Module,
     Multi,
-    Publish,
     PubSub,
     Quit,
+    ReadOnly,
     Reset,
     Role,
     Select,
@@ -185,8 +185,8 @@ impl Command {
 
     /// Whether a transaction may contain it.
     pub(crate) const fn works_in_transactions(&self) -> bool {
-        use SessionCall::{Publish, Select, Wait};
-        matches!(self.run, Run::Data(_) | Run::Session(Publish | Select | Wait))
+        use SessionCall::{Select, Wait};
+        matches!(self.run, Run::Data(_) | Run::Session(Select | Wait))
     }
 
     /// Whether a script may call it.

@@ -111,8 +111,10 @@ async fn steps(
 fn every_command_on_data_has_a_case() {
     let is_on_data =
         |command: &&Command| matches!(command.run, Run::Data(_)) && command.group != "scripting";
-    for command in
-        COMMANDS.iter().filter(is_on_data).filter(|it| !["ping", "echo", "time"].contains(&it.name))
+    for command in COMMANDS
+        .iter()
+        .filter(is_on_data)
+        .filter(|it| !["ping", "echo", "time", "publish"].contains(&it.name))
     {
         let has_case = cases()
             .any(|(_, case, _)| case.split(' ').next().unwrap().eq_ignore_ascii_case(command.name));

@@ -1,7 +1,8 @@
 //! Commands without data of their own, which transactions and scripts may call, too.
 
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::adapters::resp::server::messages::Message;
+use crate::adapters::resp::server::messages::check_name;
+use crate::adapters::resp::server::shared::{PUBLISH, encode_texts};
 
 use super::command::SessionCall;
 use super::context::{Context, Done};
@@ -30,7 +31,6 @@ pub(crate) fn time(c: &mut Context<'_>, _: &[&[u8]]) -> Done {
 /// Commands of a connection that also work in transactions and scripts.
 pub(crate) fn run_session_call(c: &mut Context<'_>, call: SessionCall, a: &[&[u8]]) -> Done {
     match call {
-        SessionCall::Publish => publish(c, a),
         SessionCall::Select => select(c, a),
         // The program cannot wait for its own effects.
         SessionCall::Wait => {
@@ -50,11 +50,10 @@ fn select(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     Ok(())
 }
 
-/// In a transaction or a script, the message leaves when that takes effect. The reply counts the subscribers of the node that
-/// carries it out.
-fn publish(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let message = Message::new(a[1], a[2])?;
-    c.reply.integer(c.server.subscribers.count(&message.channel).cast_signed());
-    c.data.publish(message.encode());
+/// The message leaves after the writes before it.
+pub(crate) fn publish(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
+    check_name(a[1])?;
+    c.reply.integer((c.server.subscribers.count(a[1]) + c.server.census.count(a[1])).cast_signed());
+    c.data.publish(encode_texts(&[PUBLISH, a[1], a[2]]));
     Ok(())
 }

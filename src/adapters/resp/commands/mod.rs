@@ -18,7 +18,6 @@ mod costs;
 pub(crate) mod databases;
 mod general;
 mod hashes;
-pub(crate) mod joint;
 pub(crate) mod keys;
 mod listing;
 mod lists;

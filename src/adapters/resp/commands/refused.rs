@@ -27,9 +27,10 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ("string", "lcs", "compare in the application"),
     (
         "server",
-        "replicaof slaveof failover psync sync replconf",
+        "replicaof slaveof psync sync replconf",
         "every node accepts writes, and nodes join with --seed-node",
     ),
+    ("server", "failover", "use lally failover"),
     ("server", "swapdb", "databases cannot be exchanged"),
     ("server", "save bgsave", "use lally backup"),
     (
@@ -42,7 +43,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ("server", "debug", "it is for the developers of Redis"),
     ("scripting", "function fcall fcall_ro", "use EVAL"),
     ("pubsub", "spublish ssubscribe sunsubscribe", "use PUBLISH and SUBSCRIBE"),
-    ("connection", "asking readonly readwrite", "Redis Cluster is not supported"),
+    ("connection", "asking", "Redis Cluster is not supported"),
 ];
 
 pub(crate) static REFUSED_COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {

@@ -3,6 +3,7 @@
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::CommandError;
 use crate::adapters::resp::scripts::engine::{Call, sha1};
+use crate::adapters::resp::server::shared::{SCRIPT_LOADED, SCRIPTS_FLUSHED, encode_texts};
 
 use super::context::{Context, Done, is};
 
@@ -28,19 +29,21 @@ pub(crate) fn eval(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 pub(crate) fn script(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let scripts = &c.server.scripts;
     match (a[1].to_ascii_uppercase().as_slice(), &a[2..]) {
-        (b"LOAD", [source]) => c.reply.bulk(scripts.load(source)?),
+        (b"LOAD", [source]) => {
+            c.reply.bulk(scripts.load(source)?);
+            c.data.publish(encode_texts(&[SCRIPT_LOADED, source]));
+        }
         (b"EXISTS", hashes @ [_, ..]) => {
             c.reply.array(hashes.len());
             for hash in hashes {
                 c.reply.boolean(scripts.knows(&String::from_utf8_lossy(hash).to_lowercase()));
             }
         }
-        (b"FLUSH", []) => {
+        (b"FLUSH", mode @ ([] | [_]))
+            if mode.iter().all(|it| is(it, "SYNC") || is(it, "ASYNC")) =>
+        {
             scripts.flush();
-            c.reply.ok();
-        }
-        (b"FLUSH", [mode]) if is(mode, "SYNC") || is(mode, "ASYNC") => {
-            scripts.flush();
+            c.data.publish(encode_texts(&[SCRIPTS_FLUSHED]));
             c.reply.ok();
         }
         (b"FLUSH", _) => {

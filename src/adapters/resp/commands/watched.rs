@@ -1,14 +1,16 @@
 //! `Watched`: the state of a key at `WATCH`, which `EXEC` compares with the state at the home node.
 //!
-//! The newest timestamp alone is not enough. The client reads at its own node, and that may have got a later write of
+//! The newest timestamp alone is not enough. A client may read at its own node, and that may have got a later write of
 //! one member before an earlier write of another one.
 
 use std::collections::BTreeMap;
 
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, Bytes};
 
-use crate::domain::{Key, Timestamp};
-use crate::ports::Transaction;
+use crate::adapters::resp::protocol::reply::CommandError;
+use crate::adapters::resp::server::shared::{decode_texts, encode_texts};
+use crate::domain::{Key, OpKind, Timestamp};
+use crate::ports::{Program, Transaction};
 
 /// The keys that must not have changed since the client has read them.
 pub(crate) type WatchedKeys = BTreeMap<Key, Watched>;
@@ -50,5 +52,42 @@ impl Watched {
     pub(crate) fn decode(bytes: &mut impl Buf) -> Option<Self> {
         let newest = Timestamp::from_nanos(bytes.try_get_u64().ok()?);
         Some(Self { newest, checksum: bytes.try_get_u64().ok()? })
+    }
+}
+
+/// Reads what keys are now, for `WATCH`. The reply is a zero byte and their states, or [`REFUSED`] and an error.
+pub(crate) struct ReadWatchedKeys(pub(crate) Vec<Key>);
+
+pub(crate) const REFUSED: u8 = 1;
+
+impl ReadWatchedKeys {
+    /// Its first byte for other nodes. Batches begin with another one.
+    const FORM: u8 = 2;
+
+    pub(crate) fn decode(program: &Bytes) -> Option<Self> {
+        let keys = decode_texts(&program.slice_ref(program.strip_prefix(&[Self::FORM])?));
+        keys.iter().map(|key| Key::from_stored(key).ok()).collect::<Option<_>>().map(Self)
+    }
+}
+
+impl Program for ReadWatchedKeys {
+    fn run(&self, data: &mut dyn Transaction) -> Vec<u8> {
+        let mut states = vec![0];
+        for key in &self.0 {
+            if let Err(veto) = data.declare(OpKind::Get, key) {
+                return [&[REFUSED], CommandError::from(veto).0.as_bytes()].concat();
+            }
+            Watched::of(data, key).encode(&mut states);
+        }
+        states
+    }
+
+    fn writes(&self) -> bool {
+        false
+    }
+
+    fn encode(&self) -> Bytes {
+        let keys: Vec<_> = self.0.iter().map(Key::stored).collect();
+        [&[Self::FORM], &encode_texts(&keys)[..]].concat().into()
     }
 }

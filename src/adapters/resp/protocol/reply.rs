@@ -93,6 +93,7 @@ impl From<ClientError> for CommandError {
             )
             .into(),
             ClientError::NotReady(why) => format!("LOADING the node is not ready: {why}").into(),
+            ClientError::NoHomeNode => format!("NOREPLICAS {error}").into(),
             ClientError::DiskFull | ClientError::DurabilityLag => format!("MISCONF {error}").into(),
             ClientError::Overloaded(_) => format!("BUSY {error}; try again later").into(),
             ClientError::Vetoed { .. } => format!("NOPERM {error}").into(),

@@ -1,9 +1,8 @@
 //! `Scripts`: runs scripts, and remembers them by their hash.
 
 use std::cell::RefCell;
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::fmt::Write;
-use std::sync::Arc;
 use std::time::Instant;
 
 use mlua::{Function, Lua, LuaOptions, RegistryKey, StdLib, Table, Value};
@@ -14,9 +13,11 @@ use crate::adapters::resp::commands::command::{Command, Flags, Run};
 use crate::adapters::resp::commands::context::{Context, check_arity, refused};
 use crate::adapters::resp::commands::permissions::check_access;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
+use crate::adapters::resp::server::shared::{SCRIPT_RUN, encode_texts};
 
 use super::limits::{MAX_MEMORY, MAX_TIME, check_size, check_time, limit_time};
 use super::patterns::{search, search_text};
+use super::sources::{KEPT_SCRIPTS, Sources};
 use super::values::{ResultError, ResultWriter, UsesResp3};
 use super::{bits, json, msgpack, pack, values};
 
@@ -26,34 +27,22 @@ const LOGGED_BYTES: usize = 1_024;
 /// Errors of scripts are cut off at this length.
 const ERROR_BYTES: usize = 16 * 1_024;
 
-/// Scripts that clients have loaded are kept. Of those that were only run, the last ones.
-const KEPT_SCRIPTS: usize = 500;
-
-/// How long all scripts that are kept may be together, in bytes. Each counts [`SCRIPT_BYTES`] more than its text.
-const KEPT_BYTES: usize = 64 << 20;
-const SCRIPT_BYTES: usize = 256;
-
 /// The version of Redis that scripts and clients are told.
 pub(crate) const REDIS_VERSION: &str = "7.2.5";
 const REDIS_VERSION_NUMBER: u32 = 0x0007_0205;
 
 #[derive(Default)]
-pub(crate) struct Scripts(Mutex<State>);
+pub(crate) struct Scripts {
+    /// Never held while a script runs.
+    pub(crate) sources: Mutex<Sources>,
+    state: Mutex<State>,
+}
 
 #[derive(Default)]
 struct State {
     engine: Option<Engine>,
-    scripts: HashMap<String, Script>,
-    /// Those that were only run, the oldest first.
-    unloaded: VecDeque<String>,
-    /// What the scripts count towards [`KEPT_BYTES`].
-    bytes: usize,
-}
-
-struct Script {
-    source: Arc<[u8]>,
-    /// Not a `Function`, because Rust can refer to only 8,000 values of Lua directly.
-    compiled: Option<RegistryKey>,
+    /// By hash. Not a `Function`, because Rust can refer to only 8,000 values of Lua directly.
+    compiled: HashMap<String, RegistryKey>,
 }
 
 struct Engine {
@@ -85,52 +74,51 @@ pub(crate) fn sha1(source: &[u8]) -> String {
 impl Scripts {
     /// Remembers a script until it is flushed. Returns its hash.
     pub(crate) fn load(&self, source: &[u8]) -> Result<String, CommandError> {
-        let mut state = self.0.lock();
-        let sha = sha1(source);
+        let (mut state, sha) = (self.state.lock(), sha1(source));
         let compiled = state.compile(&sha, source, Instant::now() + MAX_TIME).map(drop);
-        state.free_memory();
+        state.free_memory(&self.sources);
         compiled?;
-        if !state.scripts.contains_key(&sha) {
+        if !self.sources.lock().insert(&sha, source, true) {
             return Err(CommandError::new(
                 "OOM the loaded scripts exceed 64 MiB; pass values as arguments instead of loading a script for each, and call SCRIPT FLUSH",
             ));
         }
-        state.unloaded.retain(|known| *known != sha);
         Ok(sha)
     }
 
     pub(crate) fn knows(&self, sha: &str) -> bool {
-        self.0.lock().scripts.contains_key(sha)
+        self.sources.lock().get(sha).is_some()
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.0.lock().scripts.len()
+        self.sources.lock().count()
     }
 
     pub(crate) fn flush(&self) {
-        *self.0.lock() = State::default();
+        *self.sources.lock() = Sources::default();
+        *self.state.lock() = State::default();
     }
 
     /// Runs a script and writes its result.
     pub(crate) fn run(&self, c: &mut Context<'_>, call: &Call<'_>) -> Result<(), CommandError> {
-        let mut state = self.0.lock();
-        let result = state.run(c, call);
-        state.free_memory();
+        let known = self.sources.lock().get(&call.sha);
+        let source = known.as_deref().or(call.source);
+        let source =
+            source.ok_or(CommandError::new("NOSCRIPT No matching script. Please use EVAL."))?;
+        let mut state = self.state.lock();
+        let result = state.compile(&call.sha, source, deadline(c)).and_then(|script| {
+            if known.is_none() && self.sources.lock().insert(&call.sha, source, false) {
+                c.data.publish(encode_texts(&[SCRIPT_RUN, source]));
+            }
+            let is_read_only = call.is_read_only || Shebang::of(source)?.is_read_only;
+            state.engine()?.run(c, call, &script, is_read_only)
+        });
+        state.free_memory(&self.sources);
         result
     }
 }
 
 impl State {
-    fn run(&mut self, c: &mut Context<'_>, call: &Call<'_>) -> Result<(), CommandError> {
-        let known = self.scripts.get(&call.sha).map(|known| Arc::clone(&known.source));
-        let source = known.as_deref().or(call.source);
-        let source =
-            source.ok_or(CommandError::new("NOSCRIPT No matching script. Please use EVAL."))?;
-        let script = self.compile(&call.sha, source, deadline(c))?;
-        let is_read_only = call.is_read_only || Shebang::of(source)?.is_read_only;
-        self.engine()?.run(c, call, &script, is_read_only)
-    }
-
     fn engine(&mut self) -> Result<&Engine, CommandError> {
         let failed = |error| CommandError::from(format!("ERR Lua does not start: {error}"));
         match &mut self.engine {
@@ -139,7 +127,7 @@ impl State {
         }
     }
 
-    /// Compiles a script, and remembers it if there is room.
+    /// Compiles a script, unless it has been compiled.
     fn compile(
         &mut self,
         sha: &str,
@@ -150,7 +138,7 @@ impl State {
             let text = one_line(&error.to_string());
             CommandError::from(format!("ERR Error compiling script (new function): {text}"))
         };
-        if let Some(Script { compiled: Some(compiled), .. }) = self.scripts.get(sha)
+        if let Some(compiled) = self.compiled.get(sha)
             && let Some(engine) = &self.engine
         {
             return engine.lua.registry_value(compiled).map_err(failed);
@@ -161,37 +149,24 @@ impl State {
             if source.starts_with(b"#!") { [b"--", source].concat() } else { source.to_vec() };
         let engine = self.engine()?;
         let compiled = engine.compile(&text, deadline).map_err(failed)?;
-        let kept = Some(engine.lua.create_registry_value(&compiled).map_err(failed)?);
-        if let Some(known) = self.scripts.get_mut(sha) {
-            known.compiled = kept;
-        } else if self.make_room(source.len() + SCRIPT_BYTES) {
-            self.bytes += source.len() + SCRIPT_BYTES;
-            self.unloaded.push_back(sha.to_owned());
-            let script = Script { source: source.into(), compiled: kept };
-            self.scripts.insert(sha.to_owned(), script);
-        }
+        let kept = engine.lua.create_registry_value(&compiled).map_err(failed)?;
+        self.compiled.insert(sha.to_owned(), kept);
         Ok(compiled)
     }
 
-    /// Forgets scripts that were only run, until another one fits. Returns whether it does.
-    fn make_room(&mut self, bytes: usize) -> bool {
-        while self.unloaded.len() >= KEPT_SCRIPTS || self.bytes + bytes > KEPT_BYTES {
-            let Some(oldest) = self.unloaded.pop_front() else { return false };
-            if let Some(script) = self.scripts.remove(&oldest) {
-                self.bytes -= script.source.len() + SCRIPT_BYTES;
+    /// Leaves at least three quarters of the memory to the next script. If compiled scripts take more, Lua starts again.
+    fn free_memory(&mut self, sources: &Mutex<Sources>) {
+        if self.compiled.len() > KEPT_SCRIPTS {
+            let sources = sources.lock();
+            if self.compiled.len() > sources.count() + KEPT_SCRIPTS {
+                self.compiled.retain(|sha, _| sources.get(sha).is_some());
             }
         }
-        true
-    }
-
-    /// Leaves at least three quarters of the memory to the next script. If compiled scripts take more, Lua starts again.
-    fn free_memory(&mut self) {
         let Some(Engine { lua, .. }) = &self.engine else { return };
         if lua.used_memory() > MAX_MEMORY / 4
             && (lua.gc_collect().is_err() || lua.used_memory() > MAX_MEMORY / 5)
         {
-            self.scripts.values_mut().for_each(|script| script.compiled = None);
-            self.engine = None;
+            *self = Self::default();
         }
     }
 }

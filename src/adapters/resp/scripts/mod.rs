@@ -13,4 +13,5 @@ mod limits;
 mod msgpack;
 mod pack;
 mod patterns;
+mod sources;
 mod values;

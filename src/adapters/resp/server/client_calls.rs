@@ -1,4 +1,4 @@
-//! `CLIENT`: names, lists and ends connections.
+//! `CLIENT`: names, lists and ends connections, those of all nodes.
 
 #![expect(
     clippy::indexing_slicing,
@@ -12,15 +12,18 @@ use std::sync::atomic::Ordering;
 use crate::adapters::resp::commands::context::{integer, is};
 use crate::adapters::resp::protocol::reply::CommandError;
 
-use super::clients::ClientInfo;
-use super::session::{ReplyMode, Session};
+use super::clients::{ClientInfo, Clients};
+use super::session::{ReplyMode, Services, Session};
 use super::session_calls::{client_text, unknown_subcommand};
+use super::shared::encode_texts;
+
+/// The first text of a question to other nodes about their clients. The arguments of `CLIENT` follow.
+pub(super) const CLIENT: &[u8] = b"client";
 
 type Done = Result<(), CommandError>;
 
 impl Session {
-    pub(super) fn client_call(&mut self, a: &[&[u8]]) -> Done {
-        let clients = &self.services.shared.clients;
+    pub(super) async fn client_call(&mut self, a: &[&[u8]]) -> Done {
         match (a[1].to_ascii_uppercase().as_slice(), &a[2..]) {
             (b"ID", []) => self.reply.integer(self.info.id.cast_signed()),
             (b"GETNAME", []) => {
@@ -45,39 +48,18 @@ impl Session {
                 self.reply.ok();
             }
             (b"INFO", []) => self.reply.verbatim(&(self.info.line() + "\n")),
-            (b"LIST", options) => {
-                let (mut ids, mut kind) = (None, None);
-                match options {
-                    [] => {}
-                    [word, name] if is(word, "TYPE") => kind = Some(self.check_type(name)?),
-                    [word, given @ ..] if is(word, "ID") && !given.is_empty() => {
-                        let given = given.iter().map(|id| integer(id));
-                        ids = Some(given.collect::<Result<BTreeSet<_>, _>>()?);
-                    }
-                    _ => return Err(CommandError::SYNTAX),
+            (name @ (b"LIST" | b"KILL" | b"UNBLOCK"), options) => {
+                let Services { api, shared, .. } = &*self.services;
+                let mut lines = shared.clients.select(&a[1..], Some(self.info.id))?;
+                for answer in api.ask_all(encode_texts(&[&[CLIENT], &a[1..]].concat())).await {
+                    lines += &String::from_utf8_lossy(&answer);
                 }
-                let lines = clients.all().into_iter().filter(|client| {
-                    ids.as_ref().is_none_or(|ids| ids.contains(&client.id.cast_signed()))
-                        && kind.is_none_or(|kind| client.has_type(kind) == Some(true))
-                });
-                let text: String = lines.map(|client| client.line() + "\n").collect();
-                self.reply.verbatim(&text);
-            }
-            (b"KILL", options) => self.kill(options)?,
-            (b"UNBLOCK", [id, mode @ ..]) => {
-                let how = match mode {
-                    [] => 1,
-                    [word] if is(word, "TIMEOUT") => 1,
-                    [word] if is(word, "ERROR") => 2,
-                    _ => return Err(CommandError::SYNTAX),
-                };
-                let client = clients.get(integer(id)?.cast_unsigned());
-                let client = client.filter(|client| client.is_blocked.load(Ordering::Relaxed));
-                if let Some(client) = &client {
-                    client.unblocked_by.store(how, Ordering::Relaxed);
-                    client.unblock.notify_one();
+                match (name, options.len(), lines.lines().count()) {
+                    (b"LIST", ..) => self.reply.verbatim(&lines),
+                    (b"KILL", 1, 0) => return Err(CommandError::new("ERR No such client")),
+                    (b"KILL", 1, _) => self.reply.ok(),
+                    (.., count) => self.reply.count(count),
                 }
-                self.reply.boolean(client.is_some());
             }
             (b"REPLY", [mode]) => {
                 if is(mode, "ON") {
@@ -104,56 +86,86 @@ impl Session {
         }
         Ok(())
     }
+}
 
-    /// Fails if there is no such type of clients.
-    fn check_type<'a>(&self, name: &'a [u8]) -> Result<&'a [u8], CommandError> {
-        let unknown = || format!("ERR Unknown client type '{}'", String::from_utf8_lossy(name));
-        self.info.has_type(name).map(|_| name).ok_or_else(|| unknown().into())
-    }
+/// Fails if there is no such type of clients.
+fn check_type(name: &[u8]) -> Result<&[u8], CommandError> {
+    let is_known =
+        ["normal", "pubsub", "master", "replica", "slave"].iter().any(|known| is(name, known));
+    is_known.then_some(name).ok_or_else(|| {
+        format!("ERR Unknown client type '{}'", String::from_utf8_lossy(name)).into()
+    })
+}
 
-    fn kill(&mut self, options: &[&[u8]]) -> Done {
-        let (mut addr, mut id, mut skips_me) = (None, None, true);
-        let (mut kind, mut user) = (None, None);
-        match options {
-            [old] => (addr, skips_me) = (Some(String::from_utf8_lossy(old).into_owned()), false),
-            _ => {
+/// Which clients a command is about.
+#[derive(Default)]
+struct Filter<'a> {
+    ids: Option<BTreeSet<i64>>,
+    addr: Option<&'a [u8]>,
+    kind: Option<&'a [u8]>,
+    user: Option<&'a [u8]>,
+    skipped: Option<u64>,
+}
+
+impl Clients {
+    /// Does the part of this node in `CLIENT LIST`, `KILL` or `UNBLOCK`. Returns a line for each client that it concerns. `me` is
+    /// the client that asks, if it is on this node.
+    pub(super) fn select(&self, a: &[&[u8]], me: Option<u64>) -> Result<String, CommandError> {
+        let Some((name, options)) = a.split_first() else { return Err(CommandError::SYNTAX) };
+        let (mut filter, mut unblocked_by) = (Filter::default(), None);
+        let ids = |given: &[&[u8]]| {
+            given.iter().map(|id| integer(id)).collect::<Result<_, _>>().map(Some)
+        };
+        match (name.to_ascii_uppercase().as_slice(), options) {
+            (b"LIST", []) => {}
+            (b"LIST", [word, kind]) if is(word, "TYPE") => filter.kind = Some(check_type(kind)?),
+            (b"LIST", [word, given @ ..]) if is(word, "ID") && !given.is_empty() => {
+                filter.ids = ids(given)?;
+            }
+            (b"UNBLOCK", [id, mode @ ..]) => {
+                unblocked_by = Some(match mode {
+                    [] => 1,
+                    [word] if is(word, "TIMEOUT") => 1,
+                    [word] if is(word, "ERROR") => 2,
+                    _ => return Err(CommandError::SYNTAX),
+                });
+                filter.ids = ids(&[id])?;
+            }
+            (b"KILL", [addr]) => filter.addr = Some(addr),
+            (b"KILL", [_, ..]) => {
+                filter.skipped = me;
                 for pair in options.chunks(2) {
                     let [option, value] = pair else { return Err(CommandError::SYNTAX) };
-                    if is(option, "ID") {
-                        id = Some(integer(value)?);
-                    } else if is(option, "ADDR") {
-                        addr = Some(String::from_utf8_lossy(value).into_owned());
-                    } else if is(option, "SKIPME") {
-                        skips_me = is(value, "yes");
-                    } else if is(option, "TYPE") {
-                        kind = Some(self.check_type(value)?);
-                    } else if is(option, "USER") {
-                        user = Some(*value);
-                    } else {
-                        return Err(CommandError::SYNTAX);
+                    match option.to_ascii_uppercase().as_slice() {
+                        b"ID" => filter.ids = ids(&[value])?,
+                        b"ADDR" => filter.addr = Some(value),
+                        b"SKIPME" => filter.skipped = me.filter(|_| is(value, "yes")),
+                        b"TYPE" => filter.kind = Some(check_type(value)?),
+                        b"USER" => filter.user = Some(value),
+                        _ => return Err(CommandError::SYNTAX),
                     }
                 }
             }
+            _ => return Err(CommandError::SYNTAX),
         }
-        let all = self.services.shared.clients.all();
-        let is_wanted = |client: &&Arc<ClientInfo>| {
-            id.is_none_or(|id| client.id.cast_signed() == id)
-                && addr.as_ref().is_none_or(|addr| client.addr.to_string() == *addr)
-                && kind.is_none_or(|kind| client.has_type(kind) == Some(true))
-                && user.is_none_or(|user| client.texts.lock().user().as_bytes() == user)
-                && !(skips_me && client.id == self.info.id)
+        let is_wanted = |client: &Arc<ClientInfo>| {
+            filter.ids.as_ref().is_none_or(|ids| ids.contains(&client.id.cast_signed()))
+                && filter.addr.is_none_or(|addr| client.addr.to_string().as_bytes() == addr)
+                && filter.kind.is_none_or(|kind| client.has_type(kind))
+                && filter.user.is_none_or(|user| client.texts.lock().user().as_bytes() == user)
+                && filter.skipped != Some(client.id)
+                && (unblocked_by.is_none() || client.is_blocked.load(Ordering::Relaxed))
         };
-        let wanted: Vec<_> = all.iter().filter(is_wanted).collect();
-        for client in &wanted {
-            client.kill.cancel();
+        let mut lines = String::new();
+        for client in self.all().into_iter().filter(is_wanted) {
+            lines += &(client.line() + "\n");
+            if let Some(how) = unblocked_by {
+                client.unblocked_by.store(how, Ordering::Relaxed);
+                client.unblock.notify_one();
+            } else if is(name, "KILL") {
+                client.kill.cancel();
+            }
         }
-        if options.len() > 1 {
-            self.reply.count(wanted.len());
-        } else if wanted.is_empty() {
-            return Err(CommandError::new("ERR No such client"));
-        } else {
-            self.reply.ok();
-        }
-        Ok(())
+        Ok(lines)
     }
 }

@@ -48,15 +48,13 @@ impl ClientTexts {
 }
 
 impl ClientInfo {
-    /// Whether it has this type, as `CLIENT LIST` and `CLIENT KILL` name it. `None` if there is no such type.
-    pub(crate) fn has_type(&self, name: &[u8]) -> Option<bool> {
-        let is_subscribed = self.is_subscribed.load(Ordering::Relaxed);
-        match name.to_ascii_lowercase().as_slice() {
-            b"normal" => Some(!is_subscribed),
-            b"pubsub" => Some(is_subscribed),
-            b"master" | b"replica" | b"slave" => Some(false),
-            _ => None,
-        }
+    /// Whether it has this type, as `CLIENT LIST` and `CLIENT KILL` name it.
+    pub(crate) fn has_type(&self, name: &[u8]) -> bool {
+        name.eq_ignore_ascii_case(if self.is_subscribed.load(Ordering::Relaxed) {
+            b"pubsub"
+        } else {
+            b"normal"
+        })
     }
 
     /// A line of `CLIENT LIST`.
@@ -81,13 +79,18 @@ impl ClientInfo {
 }
 
 /// All connections.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Clients {
     last_id: AtomicU64,
     connected: Mutex<BTreeMap<u64, Arc<ClientInfo>>>,
 }
 
 impl Clients {
+    /// Ids begin with 20 bits of this random number, so that they differ between nodes. They stay below 2^53 for JavaScript.
+    pub(crate) fn new(random: u64) -> Self {
+        Self { last_id: AtomicU64::new((random % (1 << 20)) << 32), connected: Mutex::default() }
+    }
+
     /// Adds a client. `close` ends its connection, and those of all others.
     pub(crate) fn connect(
         &self,
@@ -119,10 +122,6 @@ impl Clients {
 
     pub(crate) fn all(&self) -> Vec<Arc<ClientInfo>> {
         self.connected.lock().values().cloned().collect()
-    }
-
-    pub(crate) fn get(&self, id: u64) -> Option<Arc<ClientInfo>> {
-        self.connected.lock().get(&id).cloned()
     }
 
     pub(crate) fn len(&self) -> usize {

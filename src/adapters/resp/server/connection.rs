@@ -321,10 +321,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         loop {
             let flow = self.session.handle(arguments).await;
             self.session.is_waiting = false;
-            // If it was refused, the next client that waits can have the element.
-            if !self.session.reply.bytes.starts_with(b"-") {
-                changes.done();
-            }
             if !self.session.reply.is_nothing_from(0) {
                 return Ok(flow);
             }

@@ -119,7 +119,7 @@ impl Session {
                     connections.refused.load(Ordering::Relaxed),
                     stats.expired,
                     services.shared.subscribers.channels().len(),
-                    services.shared.subscribers.patterns(),
+                    services.shared.subscribers.patterns().len(),
                 ),
             ),
             // Other members are no replicas in the sense of Redis: they accept writes, too.

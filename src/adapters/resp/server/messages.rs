@@ -2,11 +2,11 @@
 //! the time receive them.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -14,6 +14,8 @@ use tokio_util::sync::CancellationToken;
 use crate::adapters::clients::reply_budget::{ReplyBudget, Reservation, UNCOUNTED_BYTES};
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
+
+use super::census::Topic;
 
 /// How many messages may wait for a client, and their length. One that reads more slowly is disconnected.
 const MAX_WAITING: usize = 10_000;
@@ -38,26 +40,6 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), CommandError> {
         return Ok(());
     }
     Err(format!("ERR a channel or pattern can have at most {MAX_NAME_BYTES} bytes").into())
-}
-
-impl Message {
-    pub(crate) fn new(channel: &[u8], text: &[u8]) -> Result<Self, CommandError> {
-        check_name(channel)?;
-        Ok(Self { channel: Bytes::copy_from_slice(channel), text: Bytes::copy_from_slice(text) })
-    }
-
-    /// For other nodes: the length of the channel, 4 bytes, big-endian, then the channel and the text.
-    pub(crate) fn encode(&self) -> Bytes {
-        let len = u32::try_from(self.channel.len()).unwrap_or(u32::MAX);
-        [&len.to_be_bytes()[..], &self.channel, &self.text].concat().into()
-    }
-
-    pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
-        let mut rest = bytes.clone();
-        let len = usize::try_from(rest.try_get_u32().ok()?).ok()?;
-        let text = (len <= rest.len()).then(|| rest.split_off(len))?;
-        Some(Self { channel: rest, text })
-    }
 }
 
 /// A message on its way to a client, with the pattern to which the client has subscribed, if it is one.
@@ -161,11 +143,15 @@ struct Subscriptions {
     patterns: BTreeMap<Bytes, (Glob, Receivers)>,
     /// The memory of the patterns.
     pattern_bytes: usize,
+    /// What the other nodes have not been told.
+    changed: BTreeSet<Topic>,
 }
 
 impl Subscribers {
     pub(crate) fn add_channel(&self, name: Bytes, client: u64, to: Mailbox) {
-        self.0.lock().channels.entry(name).or_default().insert(client, to);
+        let mut all = self.0.lock();
+        all.changed.insert((false, name.clone()));
+        all.channels.entry(name).or_default().insert(client, to);
     }
 
     /// Subscribes a client to all of these patterns, or to none.
@@ -190,6 +176,7 @@ impl Subscribers {
         all.pattern_bytes = bytes;
         all.patterns.extend(new);
         for name in names {
+            all.changed.insert((true, name.clone()));
             if let Some((_, receivers)) = all.patterns.get_mut(name) {
                 receivers.insert(client, to.clone());
             }
@@ -199,6 +186,7 @@ impl Subscribers {
 
     pub(crate) fn remove(&self, name: &Bytes, is_pattern: bool, client: u64) {
         let mut all = self.0.lock();
+        all.changed.insert((is_pattern, name.clone()));
         let left = |receivers: &mut Receivers| {
             receivers.remove(&client);
             receivers.is_empty()
@@ -235,6 +223,32 @@ impl Subscribers {
         count
     }
 
+    /// Takes out what has changed. Also returns how many channels and patterns there are.
+    pub(super) fn take_changes(&self) -> (BTreeSet<Topic>, usize) {
+        let mut all = self.0.lock();
+        (std::mem::take(&mut all.changed), all.channels.len() + all.patterns.len())
+    }
+
+    /// The number of subscribers of these topics, or of all.
+    pub(super) fn counts(&self, topics: Option<BTreeSet<Topic>>) -> Vec<(Topic, u64)> {
+        let all = self.0.lock();
+        let topics = topics.unwrap_or_else(|| {
+            let channels = all.channels.keys().map(|name| (false, name.clone()));
+            channels.chain(all.patterns.keys().map(|name| (true, name.clone()))).collect()
+        });
+        let receivers = |(is_pattern, name): &Topic| {
+            if *is_pattern {
+                all.patterns.get(name).map(|it| &it.1)
+            } else {
+                all.channels.get(name)
+            }
+        };
+        topics
+            .into_iter()
+            .map(|topic| (topic.clone(), receivers(&topic).map_or(0, |it| it.len() as u64)))
+            .collect()
+    }
+
     /// The channels with subscribers.
     pub(crate) fn channels(&self) -> Vec<Bytes> {
         self.0.lock().channels.keys().cloned().collect()
@@ -245,8 +259,8 @@ impl Subscribers {
         self.0.lock().channels.get(channel).map_or(0, BTreeMap::len)
     }
 
-    pub(crate) fn patterns(&self) -> usize {
-        self.0.lock().patterns.len()
+    pub(crate) fn patterns(&self) -> Vec<Bytes> {
+        self.0.lock().patterns.keys().cloned().collect()
     }
 }
 
@@ -272,9 +286,7 @@ mod tests {
     #[test]
     fn a_message_reaches_who_has_subscribed_to_its_channel_or_a_pattern() {
         let (subscribers, budget) = (Subscribers::default(), budget(1 << 20));
-        let message = Message::new(b"news", b"x").unwrap();
-        assert_eq!(Message::decode(&message.encode()), Some(message.clone()));
-        assert_eq!(Message::decode(&Bytes::from_static(&[0, 0, 0, 9, 1])), None);
+        let message = Message { channel: "news".into(), text: "x".into() };
         let (to, mut from) = Mailbox::new(&budget, CancellationToken::new());
         subscribers.add_channel("news".into(), 1, to.clone());
         subscribers.add_patterns(&["n*".into(), "old*".into()], 1, &to).unwrap();
@@ -289,7 +301,11 @@ mod tests {
         );
         subscribers.remove(&"news".into(), false, 1);
         assert_eq!(
-            (subscribers.count(b"news"), subscribers.channels().len(), subscribers.patterns()),
+            (
+                subscribers.count(b"news"),
+                subscribers.channels().len(),
+                subscribers.patterns().len()
+            ),
             (1, 0, 2)
         );
     }
@@ -303,7 +319,7 @@ mod tests {
             let close = CancellationToken::new();
             let (to, from) = Mailbox::new(&budget, close.clone());
             subscribers.add_channel("news".into(), 1, to);
-            let message = Message::new(b"news", &vec![0; text_bytes]).unwrap();
+            let message = Message { channel: "news".into(), text: vec![0; text_bytes].into() };
             let delivered: u64 =
                 (0..100).map(|_| subscribers.deliver(message.clone(), &budget)).sum();
             assert_eq!((delivered, close.is_cancelled()), (expected, true));
@@ -318,7 +334,7 @@ mod tests {
         let (to, _from) = Mailbox::new(&budget(0), CancellationToken::new());
         let names: Vec<Bytes> = (0..5_000).map(|number| format!("*?{number}*").into()).collect();
         assert!(subscribers.add_patterns(&names, 1, &to).is_err());
-        assert_eq!(subscribers.patterns(), 0);
+        assert_eq!(subscribers.patterns().len(), 0);
         for some in names.chunks(2_500) {
             subscribers.add_patterns(some, 1, &to).unwrap();
             for name in some {

@@ -1,9 +1,9 @@
 //! Connections: accepting them, their state, and the commands that concern them or the node.
 
+mod census;
 pub(crate) mod client_calls;
 mod client_stream;
 mod clients;
-mod coalescer;
 mod connection;
 mod info;
 pub(crate) mod messages;

@@ -19,7 +19,6 @@ use crate::adapters::clients::outgoing::{Outgoing, Socket};
 use crate::adapters::clients::shutdown::Shutdown;
 use crate::ports::{Authenticator, ClientApi};
 
-use super::coalescer::Coalescer;
 use super::connection::serve_connection;
 use super::session::{Services, Session};
 use super::shared::RedisPrograms;
@@ -64,11 +63,8 @@ pub async fn serve(
     let metrics = options.metrics(&shutdown);
     let outgoing = Outgoing::new(options.initial().batch_responses);
     let _sending = outgoing.start();
-    let coalescer = options.initial().batch_responses.then(|| Coalescer::new(Arc::clone(&api)));
-    let _coalescing = coalescer.as_ref().map(Coalescer::start);
     let services = Arc::new(Services {
         api,
-        coalescer,
         shared: programs.0,
         options,
         metrics,
@@ -107,6 +103,7 @@ pub async fn serve(
     };
     tokio::select! {
         () = accepting => {}
+        () = services.shared.keep_reporting(services.api.as_ref()) => {}
         never = outgoing.watch() => match never {},
     }
     drop(listener);
@@ -129,7 +126,6 @@ pub async fn serve_stream(
     let (options, shutdown) = (LiveOptions::from(ClientOptions::default()), Shutdown::default());
     let services = Arc::new(Services {
         api,
-        coalescer: None,
         shared: programs.0,
         metrics: options.metrics(&shutdown),
         options,

@@ -24,11 +24,10 @@ use crate::adapters::resp::commands::permissions::check_access;
 use crate::adapters::resp::commands::watched::WatchedKeys;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::domain::{Access, Key};
-use crate::ports::{ClientApi, Program, ProgramAnswer, RequestOptions, Verdict};
+use crate::ports::{ClientApi, ProgramAnswer, RequestOptions, Verdict};
 
 use super::client_stream;
 use super::clients::ClientInfo;
-use super::coalescer::{self, Coalescer};
 use super::messages::{Delivery, Mailbox};
 use super::shared::Shared;
 
@@ -45,8 +44,6 @@ const CHECKED_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// What all connections of a server use.
 pub(crate) struct Services {
     pub(crate) api: Arc<dyn ClientApi>,
-    /// For commands that write. `None` if several threads serve clients.
-    pub(crate) coalescer: Option<Arc<Coalescer>>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) options: LiveOptions,
     pub(crate) metrics: Arc<Metrics>,
@@ -100,8 +97,8 @@ pub(crate) struct Session {
     has_lost_subscriptions: bool,
     /// Whether it has waited for other clients, and tries again.
     pub(crate) is_waiting: bool,
-    /// The key that this client has written last.
-    pub(crate) last_written: Option<Key>,
+    /// Whether it reads the data of this node (`READONLY`).
+    pub(crate) reads_locally: bool,
 }
 
 impl Session {
@@ -110,6 +107,7 @@ impl Session {
             client: services.access.without_token(),
             reply: Reply::new(&services.shared.reply_budget, false),
             inbox: Mailbox::new(&services.shared.reply_budget, info.kill.clone()),
+            reads_locally: services.options.initial().local_reads,
             services,
             info,
             token: None,
@@ -122,7 +120,6 @@ impl Session {
             subscribed_bytes: 0,
             has_lost_subscriptions: false,
             is_waiting: false,
-            last_written: None,
         }
     }
 
@@ -176,12 +173,6 @@ impl Session {
         let is_transaction = batch.watched.is_some();
         let replies = if is_transaction { 1 } else { commands.len() };
         let result = self.ask(Arc::clone(&batch)).await;
-        let named = || batch.last_key(|command| command.has(Flags::WRITES));
-        // Scripts and `FLUSHALL` write keys that they do not name.
-        let written = || result.as_ref().ok()?.last_written.clone();
-        let last =
-            if batch.has_scripts() { written().or_else(named) } else { named().or_else(written) };
-        self.last_written = last.or(self.last_written.take());
         let details = match &result {
             Ok(ProgramAnswer { wait_times, .. }) => {
                 RequestDetails { wait_times: *wait_times, ..RequestDetails::default() }
@@ -214,16 +205,12 @@ impl Session {
     }
 
     async fn ask(&self, batch: Arc<Batch>) -> Result<ProgramAnswer, CommandError> {
-        let Services { api, coalescer, metrics, options, .. } = &*self.services;
+        let Services { api, metrics, options, .. } = &*self.services;
         let slots = RequestSlots::new(&metrics.in_flight, options.max_in_flight());
         let _slot =
             slots.take().map_err(|error| CommandError::from(format!("BUSY {}", error.message)))?;
-        // A script may take all the time that a program has, and a long batch has more.
-        let is_brief = || !batch.has_scripts() && batch.bytes() <= coalescer::MAX_BYTES;
-        match coalescer.as_ref().filter(|_| batch.writes() && is_brief()) {
-            Some(coalescer) => Ok(coalescer.run(batch).await?),
-            None => Ok(api.run(batch, RequestOptions::default()).await?),
-        }
+        let is_local = self.reads_locally || !batch.reads();
+        Ok(api.run(batch, RequestOptions { is_local, ..RequestOptions::default() }).await?)
     }
 
     /// Counts commands that were carried out together. Each counts as if it had taken its share of the time.

@@ -9,25 +9,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use tokio::time::{Instant, sleep};
 
 use crate::adapters::resp::commands::command::SessionCall;
 use crate::adapters::resp::commands::context::{integer, is, positive};
 use crate::adapters::resp::commands::keys::database;
-use crate::adapters::resp::commands::watched::Watched;
+use crate::adapters::resp::commands::watched::{REFUSED, ReadWatchedKeys, Watched};
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::scripts::engine::REDIS_VERSION;
-use crate::domain::{Key, OpKind};
-use crate::ports::{CopyState, Program, RequestOptions, Transaction};
+use crate::ports::{ClientError, RequestOptions};
 
-use super::messages::{Mailbox, Message};
+use super::messages::Mailbox;
 use super::session::{Flow, Queued, ReplyMode, Session, held_bytes};
 
 type Called = Result<Flow, CommandError>;
 
-/// How often `WAIT` asks the other nodes.
+/// How long `WAIT` waits before it asks again.
 const ASKED_EVERY: Duration = Duration::from_millis(10);
 
 /// The longest name of a client or its library, in bytes.
@@ -41,7 +40,7 @@ impl Session {
         match call {
             SessionCall::Acl => self.acl(a)?,
             SessionCall::Auth => self.auth(a)?,
-            SessionCall::Client => self.client_call(a)?,
+            SessionCall::Client => self.client_call(a).await?,
             SessionCall::Cluster => {
                 return Err(CommandError::new("ERR This instance has cluster support disabled"));
             }
@@ -78,10 +77,9 @@ impl Session {
                     self.reply.ok();
                 }
             }
-            SessionCall::Publish => {
-                let message = Message::new(a[1], a[2])?.encode();
-                let count = self.services.api.publish(message).await;
-                self.reply.integer(count.cast_signed());
+            SessionCall::ReadOnly => {
+                self.reads_locally = is(a[0], "readonly");
+                self.reply.ok();
             }
             SessionCall::PubSub => self.pubsub(a)?,
             SessionCall::Quit => {
@@ -100,8 +98,14 @@ impl Session {
                 self.reply.ok();
             }
             SessionCall::SlowLog => self.slow_log(a)?,
-            SessionCall::Subscribe => self.subscribe(a)?,
-            SessionCall::Unsubscribe => self.unsubscribe(a),
+            SessionCall::Subscribe => {
+                self.subscribe(a)?;
+                self.report_subscriptions().await;
+            }
+            SessionCall::Unsubscribe => {
+                self.unsubscribe(a);
+                self.report_subscriptions().await;
+            }
             SessionCall::Unwatch => {
                 self.watched.clear();
                 self.reply.ok();
@@ -120,7 +124,7 @@ impl Session {
     fn reset(&mut self) {
         self.leave_channels();
         self.inbox = Mailbox::new(&self.services.shared.reply_budget, self.info.kill.clone());
-        self.token = None;
+        (self.token, self.reads_locally) = (None, self.services.options.initial().local_reads);
         (self.queued, self.reply.is_resp3, self.reply_mode) = (None, false, ReplyMode::On);
         self.watched.clear();
         self.info.is_resp3.store(false, Ordering::Relaxed);
@@ -266,7 +270,14 @@ impl Session {
         }
         self.check_room(keys.iter().map(|key| held_bytes(key.stored())).sum())?;
         let looking = Arc::new(ReadWatchedKeys(keys.clone()));
-        let answer = self.services.api.run(looking, RequestOptions::default()).await?;
+        let answer = self
+            .services
+            .api
+            .run(
+                looking,
+                RequestOptions { is_local: self.reads_locally, ..RequestOptions::default() },
+            )
+            .await?;
         let mut states = answer.reply;
         if states.try_get_u8() == Ok(REFUSED) {
             return Err(String::from_utf8_lossy(&states).into_owned().into());
@@ -280,22 +291,34 @@ impl Session {
         Ok(())
     }
 
-    /// Waits until so many other nodes have what this client has written last, and returns how many do.
+    /// Waits until so many other nodes have all that was written before, and returns how many do.
     async fn wait(&mut self, a: &[&[u8]]) -> Result<(), CommandError> {
         let wanted = positive(a[1])?;
         let ms = integer(a[2])?;
         let ms = u64::try_from(ms).map_err(|_| CommandError::new("ERR timeout is negative"))?;
         let deadline = (ms > 0).then(|| Instant::now() + Duration::from_millis(ms));
         let mut count = 0;
-        while let Some(key) = &self.last_written {
-            let copies = self.services.api.copies(key.clone(), RequestOptions::default()).await?;
-            // The first one is that of this node.
-            count = copies[1..].iter().filter(|copy| copy.state == CopyState::Newest).count();
+        loop {
+            // The call to the home node needs some time.
+            let left = deadline
+                .map(|at| at.saturating_duration_since(Instant::now()).max(10 * ASKED_EVERY));
+            let options = RequestOptions {
+                timeout: left.filter(|left| left.as_secs() == 0),
+                ..RequestOptions::default()
+            };
+            // One more at a time, since a call that times out tells nothing.
+            let (before, next) = (count, wanted.min(count + 1).try_into().unwrap_or(u32::MAX));
+            match self.services.api.wait_for_copies(next, options).await {
+                Err(ClientError::NoHomeNode | ClientError::Overloaded(_)) => {}
+                found => count = count.max(found? as usize),
+            }
             let is_over = deadline.is_some_and(|deadline| Instant::now() >= deadline);
             if count >= wanted || is_over || self.info.kill.is_cancelled() {
                 break;
             }
-            sleep(ASKED_EVERY).await;
+            if count == before {
+                sleep(ASKED_EVERY).await;
+            }
         }
         self.reply.count(count);
         Ok(())
@@ -317,37 +340,6 @@ pub(super) fn unknown_subcommand(command: &str, name: &[u8]) -> CommandError {
     let (name, help) = (String::from_utf8_lossy(name), command.to_uppercase());
     format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try {help} HELP.")
         .into()
-}
-
-/// Reads what keys are now, for `WATCH`. The reply is a zero byte and their states, or [`REFUSED`] and an error.
-struct ReadWatchedKeys(Vec<Key>);
-
-const REFUSED: u8 = 1;
-
-impl Program for ReadWatchedKeys {
-    fn run(&self, data: &mut dyn Transaction) -> Vec<u8> {
-        let mut states = vec![0];
-        for key in &self.0 {
-            if let Err(veto) = data.declare(OpKind::Get, key) {
-                return [&[REFUSED], CommandError::from(veto).0.as_bytes()].concat();
-            }
-            Watched::of(data, key).encode(&mut states);
-        }
-        states
-    }
-
-    fn writes(&self) -> bool {
-        false
-    }
-
-    fn keys(&self) -> Vec<Key> {
-        self.0.clone()
-    }
-
-    /// Only the node that the client has called knows what the client has read.
-    fn encode(&self) -> Bytes {
-        Bytes::new()
-    }
 }
 
 /// For the methods in `info`.

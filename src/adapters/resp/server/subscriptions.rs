@@ -19,6 +19,7 @@ use crate::domain::Access;
 use super::messages::check_name;
 use super::session::{SENT_BYTES, Session, held_bytes};
 use super::session_calls::unknown_subcommand;
+use super::shared::Shared;
 
 /// The maximum number of channels and patterns of a client.
 const MAX_SUBSCRIPTIONS: usize = 65_536;
@@ -48,6 +49,11 @@ impl Session {
             );
         }
         Ok(())
+    }
+
+    /// Returns when the other nodes count the subscriptions of this client.
+    pub(super) async fn report_subscriptions(&self) {
+        self.services.shared.report_subscriptions(self.services.api.as_ref(), false).await;
     }
 
     /// Whether this access would allow all subscriptions that the client has.
@@ -109,22 +115,30 @@ impl Session {
     }
 
     pub(super) fn pubsub(&mut self, a: &[&[u8]]) -> Result<(), CommandError> {
-        let subscribers = &self.services.shared.subscribers;
+        let Shared { subscribers, census, .. } = &*self.services.shared;
         match (a[1].to_ascii_uppercase().as_slice(), &a[2..]) {
             (b"CHANNELS", rest @ ([] | [_])) => {
                 let pattern = Glob::new(rest.first().copied().unwrap_or(b"*"))?;
-                let (mut channels, access) = (subscribers.channels(), self.access());
+                let (mut channels, access) = (census.channels(), self.access());
+                channels.extend(subscribers.channels());
                 channels.retain(|name| pattern.matches(name) && access.covers_name(name));
-                self.reply.strings(&channels);
+                self.reply.strings(&Vec::from_iter(channels));
             }
             (b"NUMSUB", channels) => {
                 self.reply.array(2 * channels.len());
                 for channel in channels {
                     self.reply.bulk(channel);
-                    self.reply.count(subscribers.of_channel(channel));
+                    self.reply.integer(
+                        (subscribers.of_channel(channel) as u64 + census.of_channel(channel))
+                            .cast_signed(),
+                    );
                 }
             }
-            (b"NUMPAT", []) => self.reply.count(subscribers.patterns()),
+            (b"NUMPAT", []) => {
+                let mut patterns = census.patterns();
+                patterns.extend(subscribers.patterns());
+                self.reply.count(patterns.len());
+            }
             (b"SHARDCHANNELS" | b"SHARDNUMSUB", _) => self.reply.array(0),
             _ => return Err(unknown_subcommand("pubsub", a[1])),
         }
@@ -149,6 +163,9 @@ impl Session {
     pub(crate) fn leave_channels(&mut self) {
         self.info.is_subscribed.store(false, Ordering::Relaxed);
         self.subscribed_bytes = 0;
+        if self.is_subscribed() {
+            self.services.shared.census.changed.notify_one();
+        }
         for (names, is_pattern) in [
             (std::mem::take(&mut self.channels), false),
             (std::mem::take(&mut self.patterns), true),

@@ -130,6 +130,15 @@ pub(crate) struct ClusterAnswer {
     pub(crate) keys: u64,
     pub(crate) tombstones: u64,
     pub(crate) digest: String,
+    #[serde(default)]
+    pub(crate) term: u64,
+}
+
+/// The answer to `/cluster/failover`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct FailoverAnswer {
+    pub(crate) home: String,
+    pub(crate) term: u64,
 }
 
 #[derive(Debug, Deserialize)]
@@ -138,6 +147,8 @@ pub(crate) struct Member {
     pub(crate) grpc_addr: String,
     pub(crate) http_addr: String,
     pub(crate) state: String,
+    #[serde(default)]
+    pub(crate) home: bool,
     #[serde(default)]
     pub(crate) version: Option<String>,
 }

@@ -115,11 +115,13 @@ pub(crate) fn escape_json_control_chars(json: &str) -> Cow<'_, str> {
 
 /// The members, one per line. The node that was asked comes first.
 pub(crate) fn cluster(answer: &ClusterAnswer) -> String {
-    let ClusterAnswer { keys, tombstones, .. } = answer;
+    let ClusterAnswer { keys, tombstones, term, .. } = answer;
     let [cluster, digest] =
         [&answer.cluster, &answer.digest].map(|text| escape_control_chars(text));
-    let titles =
-        ["ID", "STATE", "GRPC", "HTTP", "VERSION", "HINTS", "IN SYNC", "LAG", "HEARD", "CLOCK"];
+    let titles = [
+        "ID", "STATE", "ROLE", "GRPC", "HTTP", "VERSION", "HINTS", "IN SYNC", "LAG", "HEARD",
+        "CLOCK",
+    ];
     let mut rows = vec![titles.map(str::to_owned)];
     rows.push(row(&answer.node, ["-"; 5].map(str::to_owned)));
     for other in &answer.members {
@@ -129,8 +131,9 @@ pub(crate) fn cluster(answer: &ClusterAnswer) -> String {
         let lag = lag_ms.map_or_else(unknown, seconds);
         rows.push(row(member, [hints.to_string(), yes(*in_sync).to_owned(), lag, heard, clock]));
     }
-    let mut out =
-        format!("cluster {cluster}: {keys} keys, {tombstones} tombstones, digest {digest}\n");
+    let mut out = format!(
+        "cluster {cluster}: {keys} keys, {tombstones} tombstones, digest {digest}, term {term}\n"
+    );
     out.push_str(&table(&rows));
     out
 }
@@ -144,13 +147,14 @@ fn seconds(ms: u64) -> String {
     format!("{} s", ms / 1_000)
 }
 
-fn row(member: &Member, rest: [String; 5]) -> [String; 10] {
+fn row(member: &Member, rest: [String; 5]) -> [String; 11] {
     let [hints, in_sync, lag, heard, clock] = rest;
-    let Member { id, state, grpc_addr, http_addr, version } = member;
+    let Member { id, state, grpc_addr, http_addr, home, version } = member;
+    let role = if *home { "home" } else { "-" }.to_owned();
     let version = version.as_ref().map_or("-", String::as_str);
     let [id, state, grpc_addr, http_addr, version] = [id, state, grpc_addr, http_addr, version]
         .map(|text| escape_control_chars(text).into_owned());
-    [id, state, grpc_addr, http_addr, version, hints, in_sync, lag, heard, clock]
+    [id, state, role, grpc_addr, http_addr, version, hints, in_sync, lag, heard, clock]
 }
 
 /// Formats columns that are as wide as their content.
@@ -249,9 +253,9 @@ mod tests {
     fn asked() -> ClusterAnswer {
         serde_json::from_str(
             r#"{"cluster":"lally","node":{"id":"1","grpc_addr":"a:1","http_addr":"a:2","state":"alive",
-                "version":"0.2.0"},"members":[{"id":"22","grpc_addr":"bb:1","http_addr":"b:2","state":"down","hints":7,
+                "home":true,"version":"0.2.0"},"members":[{"id":"22","grpc_addr":"bb:1","http_addr":"b:2","state":"down","hints":7,
                 "in_sync":false,"clock_offset_ms":-3,"last_heard_ms":61999,"lag_ms":62000,
-                "version":null}],"keys":5,"tombstones":1,"digest":"00ff"}"#,
+                "version":null}],"keys":5,"tombstones":1,"digest":"00ff","term":4}"#,
         )
         .unwrap()
     }
@@ -259,10 +263,10 @@ mod tests {
     #[test]
     fn the_members_stand_in_columns() {
         let expected = "\
-cluster lally: 5 keys, 1 tombstones, digest 00ff
-ID  STATE  GRPC  HTTP  VERSION  HINTS  IN SYNC  LAG   HEARD     CLOCK
-1   alive  a:1   a:2   0.2.0    -      -        -     -         -
-22  down   bb:1  b:2   -        7      no       62 s  61 s ago  -3 ms
+cluster lally: 5 keys, 1 tombstones, digest 00ff, term 4
+ID  STATE  ROLE  GRPC  HTTP  VERSION  HINTS  IN SYNC  LAG   HEARD     CLOCK
+1   alive  home  a:1   a:2   0.2.0    -      -        -     -         -
+22  down   -     bb:1  b:2   -        7      no       62 s  61 s ago  -3 ms
 ";
         assert_eq!(cluster(&asked()), expected);
     }

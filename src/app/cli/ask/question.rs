@@ -217,6 +217,20 @@ Examples:
 
 {NODE_CODES}"))]
     Cluster(AskedNode),
+    /// Moves the role of the home node to another member. No request fails because of it.
+    #[command(after_help = format!("\
+Examples:
+  lally failover
+  lally failover db-2:3000
+
+{NODE_CODES}"))]
+    Failover {
+        /// The id or an address of the next home node, as `lally cluster` shows them. Default: any other member.
+        #[arg(value_name = "NODE")]
+        to: Option<String>,
+        #[command(flatten)]
+        node: AskedNode,
+    },
     /// Shows whether a node is ready, how much data it holds, and whether it is safe to stop.
     #[command(after_help = "\
 Examples:
@@ -277,6 +291,7 @@ impl Question {
             | Self::Keys { node, .. }
             | Self::Count { node, .. }
             | Self::Copies { node, .. }
+            | Self::Failover { node, .. }
             | Self::Nodes(node)
             | Self::Cluster(node)
             | Self::Status(node) => node,

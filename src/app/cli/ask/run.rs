@@ -18,8 +18,8 @@ use crate::app::daemon::errors::RunError;
 use crate::ports::OpKind;
 
 use super::answers::{
-    AnswerStatus, ClusterAnswer, CopiesAnswer, CountAnswer, DataAnswer, ErrorAnswer, KeysAnswer,
-    MembersAnswer, NodesAnswer, StopAnswer, parse_response,
+    AnswerStatus, ClusterAnswer, CopiesAnswer, CountAnswer, DataAnswer, ErrorAnswer,
+    FailoverAnswer, KeysAnswer, MembersAnswer, NodesAnswer, StopAnswer, parse_response,
 };
 use super::output;
 use super::question::{DataOptions, Question, Ttl};
@@ -82,6 +82,7 @@ pub(crate) async fn ask(
         Question::Copies { key, .. } => asking.copies(&key).await,
         Question::Nodes(_) => asking.nodes().await,
         Question::Cluster(_) => asking.cluster().await,
+        Question::Failover { to, .. } => asking.failover(to).await,
         Question::Status(_) => asking.status().await,
     }
 }
@@ -227,6 +228,32 @@ impl Asking<'_> {
             for addr in &answer.nodes {
                 writeln!(self.out, "{}", output::escape_control_chars(addr))?;
             }
+        }
+        Ok(())
+    }
+
+    async fn failover(self, to: Option<String>) -> Result<(), CommandError> {
+        let mut body = serde_json::json!({});
+        if let Some(name) = to {
+            let seen: ClusterAnswer =
+                parse_response(&self.ask(Method::GET, "/cluster", Bytes::new()).await?)?;
+            let mut all = seen.members.iter().map(|other| &other.member).chain([&seen.node]);
+            let named = all.rfind(|it| {
+                it.state != "left" && [&it.id, &it.http_addr, &it.grpc_addr].contains(&&name)
+            });
+            let unknown = || {
+                RunError::Command(format!(
+                    "there is no member {name:?}; `lally cluster` lists the members"
+                ))
+            };
+            body = serde_json::json!({ "id": named.ok_or_else(unknown)?.id });
+        }
+        let answered = self.ask(Method::POST, "/cluster/failover", body.to_string().into()).await?;
+        let FailoverAnswer { home, term } = parse_response(&answered)?;
+        if self.json {
+            self.show_json(&answered.body)?;
+        } else {
+            writeln!(self.out, "home node {}, term {term}", output::escape_control_chars(&home))?;
         }
         Ok(())
     }

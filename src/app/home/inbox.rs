@@ -1,0 +1,458 @@
+//! `Inbox`: takes in the packets of other nodes.
+//!
+//! The commits of each sender are applied in order, by a task. What follows them on their lane waits for that, so an answer or
+//! a message never overtakes a write. Receiving never waits, since two nodes that wait for each other would deadlock. If too
+//! much is queued, commits are dropped. That leaves a gap, and the node compares its data with the home node.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::app::write::write_path::WritePath;
+use crate::domain::{Home, HomeRole, KeyedEntry, NodeId, Position, Received};
+use crate::ports::{
+    Ack, ApplyContext, ApplyError, Caller, Commit, Exception, Lane, Message, Origin, Packet, Peer,
+    Relay, ReplicaApi, Request, Response, WriteReply,
+};
+
+/// How many bytes of commits, and how many packets, of one sender may wait.
+const MAX_QUEUED: (usize, usize) = (64 << 20, 65_536);
+
+/// No further commit joins an append with so many entries.
+const APPLIED_AT_ONCE: usize = 4_096;
+
+/// Commits for which no client waits are acknowledged together, this often.
+const ACK_EVERY: Duration = Duration::from_millis(20);
+
+/// How long after a failed comparison with the home node the next one begins.
+const COMPARE_AGAIN_AFTER: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(crate) struct Inbox {
+    /// Commits enter through this port, as all entries of other nodes do.
+    pub(crate) api: OnceLock<Weak<dyn ReplicaApi>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    senders: BTreeMap<NodeId, Sender>,
+    /// The home node whose data this node has fetched, and the last gap in its commits before that.
+    fetched: Option<(Home, Position)>,
+    is_comparing: bool,
+}
+
+#[derive(Default)]
+struct Sender {
+    queue: VecDeque<(Packet, Instant)>,
+    bytes: usize,
+    is_running: bool,
+    received: Option<Received>,
+    /// What has not been acknowledged yet, and since when.
+    ack: Option<(Ack, Instant)>,
+    acknowledged: Option<Instant>,
+    /// Its last messages for subscribers.
+    delivered: Position,
+}
+
+impl State {
+    fn in_sync_with(&self) -> Option<Home> {
+        let (home, gap) = self.fetched?;
+        (self.senders.get(&home.node)?.received?.gap() == gap).then_some(home)
+    }
+}
+
+impl Inbox {
+    /// The home node of which this node holds all commits, as far as they have arrived.
+    pub(super) fn in_sync_with(&self) -> Option<Home> {
+        self.state.lock().in_sync_with()
+    }
+
+    /// Returns `false` if later messages of this sender have been delivered. They took another way.
+    fn note_delivery(&self, from: NodeId, position: Position) -> bool {
+        let mut state = self.state.lock();
+        let last = &mut state.senders.entry(from).or_default().delivered;
+        let is_next = last.life != position.life || last.number < position.number;
+        if is_next {
+            *last = position;
+        }
+        is_next
+    }
+
+    /// Which commits of each node this one has.
+    pub(super) fn received(&self) -> BTreeMap<NodeId, Received> {
+        self.state.lock().senders.iter().filter_map(|(id, it)| Some((*id, it.received?))).collect()
+    }
+}
+
+fn bytes_of(packet: &Packet) -> usize {
+    match &packet.message {
+        Message::Commit(commit) => {
+            commit.entries.iter().map(|it| it.payload_bytes() + size_of::<KeyedEntry>()).sum()
+        }
+        Message::Deliver(_, messages) => messages.iter().map(Bytes::len).sum(),
+        _ => 0,
+    }
+}
+
+const fn is_for_log(packet: &Packet) -> bool {
+    matches!(packet.message, Message::Commit(_) | Message::Sent(_))
+}
+
+impl WritePath {
+    /// See [`ReplicaApi::receive`].
+    pub(crate) fn receive(self: &Arc<Self>, mut packet: Packet) {
+        if let Relay::To(receiver) = packet.relay {
+            packet.relay = Relay::Through(self.mail.me);
+            self.mail.post([receiver].into_iter(), &packet);
+            return;
+        }
+        if packet.lane != Lane::Writes || matches!(packet.message, Message::Ack(_)) {
+            return self.handle(packet);
+        }
+        let mut state = self.state.inbox.state.lock();
+        let sender = state.senders.entry(packet.from).or_default();
+        if !sender.is_running && !is_for_log(&packet) {
+            drop(state);
+            return self.handle(packet);
+        }
+        let bytes = bytes_of(&packet);
+        if (bytes > 0 && sender.bytes >= MAX_QUEUED.0) || sender.queue.len() >= MAX_QUEUED.1 {
+            return;
+        }
+        let (from, is_answer) = (packet.from, !is_for_log(&packet));
+        sender.bytes += bytes;
+        sender.queue.push_back((packet, Instant::now()));
+        let was_running = std::mem::replace(&mut sender.is_running, true);
+        drop(state);
+        if !was_running {
+            self.tasks.spawn(Arc::clone(self).run_inbox(from));
+        } else if is_answer {
+            self.pass_hung_log();
+        }
+    }
+
+    /// If the log hangs, clients of this node get their answers and messages without waiting for it.
+    pub(super) fn pass_hung_log(self: &Arc<Self>) {
+        let is_home = || self.role.view().home.is_some_and(|home| home.node == self.mail.me);
+        if self.replica.log_health.waited() < self.role.timeout / 4 || is_home() {
+            return;
+        }
+        let mut passing = Vec::new();
+        for sender in self.state.inbox.state.lock().senders.values_mut() {
+            let (kept, others): (VecDeque<_>, _) =
+                sender.queue.drain(..).partition(|(it, _)| is_for_log(it));
+            sender.bytes -= others.iter().map(|(packet, _)| bytes_of(packet)).sum::<usize>();
+            sender.queue = kept;
+            passing.extend(others);
+        }
+        for (packet, _) in passing {
+            self.handle(packet);
+        }
+    }
+
+    fn handle(self: &Arc<Self>, packet: Packet) {
+        let Packet { from, life, lane, relay, message } = packet;
+        match message {
+            Message::Role(message) => {
+                let relay = if let Relay::Through(relay) = relay { Some(relay) } else { None };
+                self.step_role(|role, situation| role.receive(situation, from, relay, message));
+            }
+            Message::MoreTime(time) => self.state.long_runs.grant(time),
+            Message::Sent(number) => self.note_sent(from, Position { life, number }),
+            Message::Ack(ack) => self.note_ack(from, ack),
+            Message::Deliver(number, messages) => {
+                if self.state.inbox.note_delivery(from, Position { life, number }) {
+                    self.deliver(&messages);
+                }
+            }
+            Message::Request(id, request) => self.respond((from, lane, id), *request),
+            Message::Response(id, response) => self.mail.complete(from, id, *response),
+            Message::Line(id, message) => self.handle_line(from, id, message),
+            // Only their own lane keeps them in order.
+            Message::Commit(_) => {}
+        }
+    }
+
+    fn respond(self: &Arc<Self>, (from, lane, id): (NodeId, Lane, u64), request: Request) {
+        let programs = self.state.programs.get();
+        let response = match request {
+            Request::Run(call) => {
+                let this = Arc::clone(self);
+                return self.tasks.spawn(async move {
+                    if let Some(response) = this.serve_call(from, call).await {
+                        this.mail.send(from, lane, Message::Response(id, Box::new(response)));
+                    }
+                });
+            }
+            Request::Confirm(term) => self.confirm_for(Home { node: from, term }),
+            Request::Ask(question) => {
+                Response::Told(programs.map(|it| it.answer(&question)).into_iter().collect())
+            }
+            Request::Remembered => {
+                Response::Told(programs.map(|it| it.remembered()).unwrap_or_default())
+            }
+            Request::Failover(heir) if self.hand_over(heir) => Response::Told(Vec::new()),
+            Request::Failover(_) => Response::Declined,
+        };
+        self.mail.send(from, lane, Message::Response(id, Box::new(response)));
+    }
+
+    pub(crate) fn deliver(&self, messages: &[Bytes]) {
+        if let Some(programs) = self.state.programs.get() {
+            for message in messages {
+                programs.deliver(message);
+            }
+        }
+    }
+
+    /// Handles the queued packets of a sender, until there are none.
+    async fn run_inbox(self: Arc<Self>, from: NodeId) {
+        loop {
+            let packets = self.take_packets(from);
+            let Some((first, arrived)) = packets.first() else { return };
+            let (life, caller) =
+                (first.life, Caller { node: Some(from), waited: arrived.elapsed() });
+            let (mut commits, mut others) = (Vec::new(), Vec::new());
+            for (packet, _) in packets {
+                match packet.message {
+                    Message::Commit(commit) => commits.push(Arc::unwrap_or_clone(commit)),
+                    _ => others.push(packet),
+                }
+            }
+            if !commits.is_empty() {
+                self.apply_commits((from, life), caller, commits).await;
+            }
+            for packet in others {
+                self.handle(packet);
+            }
+        }
+    }
+
+    /// The next commits that can share an append, and then the packets up to the next commit.
+    fn take_packets(&self, from: NodeId) -> Vec<(Packet, Instant)> {
+        let mut state = self.state.inbox.state.lock();
+        let sender = state.senders.entry(from).or_default();
+        let (mut kind, mut entries, mut is_closed) = (None, 0, false);
+        let fitting = sender.queue.iter().take_while(|(packet, _)| {
+            let Message::Commit(commit) = &packet.message else {
+                is_closed = true;
+                return true;
+            };
+            let is_same =
+                *kind.get_or_insert((packet.life, commit.term)) == (packet.life, commit.term);
+            let fits = is_same && !is_closed && entries < APPLIED_AT_ONCE;
+            entries += commit.entries.len();
+            fits
+        });
+        let count = fitting.count();
+        let packets: Vec<_> = sender.queue.drain(..count).collect();
+        sender.bytes = if sender.queue.is_empty() {
+            0
+        } else {
+            sender.bytes - packets.iter().map(|(it, _)| bytes_of(it)).sum::<usize>()
+        };
+        sender.is_running = count > 0;
+        packets
+    }
+
+    async fn apply_commits(
+        self: &Arc<Self>,
+        (from, life): (NodeId, u64),
+        caller: Caller,
+        mut commits: Vec<Commit>,
+    ) {
+        let (mut entries, mut traces, mut lengths) = (Vec::new(), Vec::new(), Vec::new());
+        for commit in &mut commits {
+            traces
+                .extend(commit.traces.iter().map(|(index, trace)| (entries.len() + index, *trace)));
+            lengths.push(commit.entries.len());
+            entries.append(&mut commit.entries);
+        }
+        let term = commits.first().map(|commit| commit.term);
+        let Some(api) = self.state.inbox.api.get().and_then(Weak::upgrade) else { return };
+        let replies = api
+            .apply(entries, ApplyContext { origin: Origin::Replica, caller, traces, term })
+            .await;
+
+        if replies.iter().any(Result::is_err) {
+            // A home node that lacks a write should not run the next command.
+            self.step_role(HomeRole::tick);
+        }
+        let (mut replies, mut is_urgent) = (replies.into_iter(), false);
+        let mut state = self.state.inbox.state.lock();
+        for (commit, length) in commits.iter().zip(lengths) {
+            let exceptions = exceptions(commit, replies.by_ref().take(length).collect());
+            let is_applied = exceptions.iter().all(|it| it.reply.is_some());
+            is_urgent |= commit.is_awaited || !is_applied;
+            let position = Position { life, number: commit.number };
+            let before = Position { life, number: commit.number.saturating_sub(1) };
+            let known = state.senders.get(&from).and_then(|sender| sender.received);
+            if known.is_some_and(|known| known.last() != before) {
+                self.acknowledge(&mut state, from);
+            }
+            if known.is_some_and(|known| {
+                known.last().life == life && known.last().number >= commit.number
+            }) {
+                // It has been overtaken on another way, and counts as lost.
+                continue;
+            }
+            let sender = state.senders.entry(from).or_default();
+            sender.received.get_or_insert(Received::after(before)).note(position, is_applied);
+            let new = || (Ack { after: before.number, ..Ack::default() }, Instant::now());
+            let was_waiting = sender.ack.is_some();
+            let (ack, applied) = sender.ack.get_or_insert_with(new);
+            (ack.last, *applied) = (position, Instant::now());
+            ack.exceptions.extend(exceptions);
+            let due = sender.acknowledged.map(|at| at + ACK_EVERY).filter(|due| *due > *applied);
+            match due {
+                Some(due) if !was_waiting && !is_urgent => {
+                    self.tasks.spawn(Arc::clone(self).acknowledge_at(due, from));
+                }
+                Some(_) => {}
+                None => is_urgent = true,
+            }
+        }
+        if is_urgent {
+            self.acknowledge(&mut state, from);
+        }
+    }
+
+    async fn acknowledge_at(self: Arc<Self>, due: Instant, to: NodeId) {
+        tokio::time::sleep_until(due).await;
+        self.acknowledge(&mut self.state.inbox.state.lock(), to);
+    }
+
+    /// Sends the acknowledgement that is waiting, if there is one.
+    fn acknowledge(&self, state: &mut State, to: NodeId) {
+        // The role is read after the commits were applied. So if this node agrees to a later term afterwards, the next home node
+        // finds them here.
+        let home = state
+            .in_sync_with()
+            .filter(|home| home.node == to && self.role.view().counts_for == Some(*home));
+        let Some(sender) = state.senders.get_mut(&to) else { return };
+        let Some((ack, applied)) = sender.ack.take() else { return };
+        let (in_sync_term, delay) = (home.map_or(0, |home| home.term), applied.elapsed());
+        sender.acknowledged = Some(Instant::now());
+        self.mail.send(to, Lane::Writes, Message::Ack(Ack { in_sync_term, delay, ..ack }));
+    }
+
+    /// Says where this node stands, even if there is no new commit.
+    fn acknowledge_position(&self, state: &mut State, to: NodeId) {
+        let sender = state.senders.entry(to).or_default();
+        if let Some(last) = sender.received.map(Received::last) {
+            sender.ack.get_or_insert_with(|| {
+                (Ack { after: last.number, last, ..Ack::default() }, Instant::now())
+            });
+        }
+        self.acknowledge(state, to);
+    }
+
+    fn note_sent(self: &Arc<Self>, from: NodeId, sent: Position) {
+        let mut state = self.state.inbox.state.lock();
+        self.acknowledge(&mut state, from);
+        state
+            .senders
+            .entry(from)
+            .or_default()
+            .received
+            .get_or_insert(Received::after(sent))
+            .expect(sent);
+        self.acknowledge_position(&mut state, from);
+        drop(state);
+        self.get_in_sync();
+    }
+
+    /// Fetches what this node lacks of the data of the home node, unless it is in sync. It is in sync afterwards if it has applied
+    /// every commit since before that began.
+    pub(super) fn get_in_sync(self: &Arc<Self>) {
+        let Some(home) = self.role.view().counts_for.filter(|home| home.node != self.mail.me)
+        else {
+            return;
+        };
+        let mut state = self.state.inbox.state.lock();
+        let Some(received) = state.senders.get(&home.node).and_then(|sender| sender.received)
+        else {
+            return;
+        };
+        let is_able = || {
+            self.members.view().has_joined()
+                && !self.replica.is_full()
+                && !self.mail.has_relay(home.node)
+        };
+        if state.is_comparing || state.in_sync_with() == Some(home) || !is_able() {
+            return;
+        }
+        state.is_comparing = true;
+        let this = Arc::clone(self);
+        self.tasks.spawn_loop(async move {
+            let mut fetching = std::pin::pin!(this.catch_up_with(home.node));
+            let has_worked = loop {
+                let changed = this.role.changed.notified();
+                if this.role.view().counts_for != Some(home) {
+                    break None;
+                }
+                tokio::select! {
+                    biased;
+                    has_worked = &mut fetching => break Some(has_worked),
+                    () = changed => {}
+                }
+            };
+            if has_worked == Some(false) {
+                tokio::time::sleep(COMPARE_AGAIN_AFTER).await;
+            }
+            {
+                let mut state = this.state.inbox.state.lock();
+                state.is_comparing = false;
+                if has_worked == Some(true) {
+                    state.fetched = Some((home, received.gap()));
+                    this.acknowledge_position(&mut state, home.node);
+                }
+            }
+            // It may be applying entries, which must not be interrupted.
+            if has_worked.is_none() {
+                fetching.await;
+            }
+        });
+    }
+
+    /// Fetches in one pass what a member has and this node lacks. Returns whether this node has all of it now.
+    pub(super) async fn catch_up_with(&self, member: NodeId) -> bool {
+        let remembered = async {
+            let response = self.mail.ask(member, Request::Remembered, self.role.timeout / 4).await;
+            if let Some(Response::Told(messages)) = response {
+                self.deliver(&messages);
+            }
+        };
+        futures_util::future::join(self.pull_from(member), remembered).await.0
+    }
+
+    /// The same for the data alone.
+    pub(super) async fn pull_from(&self, member: NodeId) -> bool {
+        let Some(peer) = self.members.view().get(member).map(Peer::from) else { return false };
+        let pulled = self.anti_entropy.pull_once(&peer).await;
+        pulled
+            .inspect_err(
+                |error| tracing::debug!(peer = %member, %error, "cannot catch up with a member"),
+            )
+            .is_ok()
+    }
+}
+
+/// What the sender of a commit has to know.
+fn exceptions(commit: &Commit, replies: Vec<Result<WriteReply, ApplyError>>) -> Vec<Exception> {
+    let exception = |index, reply| Exception { commit: commit.number, index, reply };
+    if commit.term > 0 && replies.iter().any(Result::is_err) {
+        return vec![exception(0, None)];
+    }
+    let is_news = |reply: &Result<_, _>| {
+        *reply != Ok(WriteReply::Applied { previous: None })
+            && (commit.term == 0 || commit.is_awaited)
+    };
+    let news = replies.into_iter().enumerate().filter(|(_, reply)| is_news(reply));
+    news.map(|(index, reply)| exception(index, reply.ok())).collect()
+}

@@ -1,0 +1,401 @@
+//! `Role`: feeds [`HomeRole`] with time and messages, carries out what it decides, and shows the result to the write path.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::app::write::write_path::{Failure, WritePath};
+use crate::domain::{
+    Health, Home, HomeRole, NodeId, Placement, Reason, RoleAction, RoleMessage, Situation,
+    Timestamp,
+};
+use crate::ports::{ClientError, FailoverError, Lane, Message, Relay, Request, Response};
+
+/// How long an operator waits for the next home node.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) struct Role {
+    /// `failover_timeout`.
+    pub(crate) timeout: Duration,
+    began: Instant,
+    state: Mutex<State>,
+    view: ArcSwap<RoleView>,
+    /// Notified when the home node has changed, or whether it is ready.
+    pub(crate) changed: Notify,
+    /// Notified when the next tick is due earlier than planned.
+    hurry: Notify,
+    /// How many commands this node is running as the home node.
+    busy: AtomicUsize,
+}
+
+#[derive(Default)]
+struct State {
+    /// Set when the node starts.
+    role: Option<HomeRole>,
+    saved_term: u64,
+    is_saving: bool,
+    next_tick: Option<Instant>,
+    /// Former home nodes, and when this node stops waiting for their answers.
+    lost: BTreeMap<NodeId, Instant>,
+    /// How much time for long runs the members were told of.
+    told_time: Duration,
+}
+
+/// What the write path needs to know of the role.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RoleView {
+    pub(crate) home: Option<Home>,
+    is_me: bool,
+    /// See [`HomeRole`] for these.
+    pub(crate) term: u64,
+    pub(crate) counts_for: Option<Home>,
+    pub(crate) is_ready: bool,
+    pub(crate) is_orphan: bool,
+    lease: Option<Instant>,
+    stamp_limit: Option<Timestamp>,
+}
+
+impl RoleView {
+    /// Whether this node is the home node in this term. Any node is in term 0.
+    pub(crate) fn is_in_term(&self, term: u64) -> bool {
+        // After a pause, this view may be old.
+        term == 0
+            || (self.is_me
+                && self.term == term
+                && self.lease.is_none_or(|end| Instant::now() < end))
+    }
+
+    /// Whether it also begins new commands.
+    pub(crate) fn runs_commands(&self, term: u64) -> bool {
+        term == 0 || (self.is_ready && self.is_in_term(term))
+    }
+
+    /// Whether it may commit entries with timestamps up to `newest`.
+    pub(crate) fn may_commit(&self, term: u64, newest: Option<Timestamp>) -> bool {
+        term == 0
+            || (self.is_in_term(term) && self.stamp_limit.is_none_or(|limit| newest <= Some(limit)))
+    }
+}
+
+/// A command of the home node, until dropped. A home node that gives up its role waits for it.
+pub(crate) struct Busy<'a>(&'a AtomicUsize);
+
+impl Drop for Busy<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Role {
+    pub(crate) fn new(timeout: Duration, saved_term: u64) -> Self {
+        Self {
+            timeout,
+            began: Instant::now(),
+            state: Mutex::new(State { saved_term, ..State::default() }),
+            view: ArcSwap::from_pointee(RoleView { term: saved_term, ..RoleView::default() }),
+            changed: Notify::new(),
+            hurry: Notify::new(),
+            busy: AtomicUsize::new(0),
+        }
+    }
+
+    pub(crate) fn view(&self) -> Guard<Arc<RoleView>> {
+        self.view.load()
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// Begins a command in this term.
+    pub(crate) fn begin(&self, term: u64) -> Result<Option<Busy<'_>>, Failure> {
+        if term == 0 {
+            return Ok(None);
+        }
+        // In this order: whoever gives up the role first changes the view, and then looks at the count.
+        self.busy.fetch_add(1, Ordering::SeqCst);
+        let busy = Busy(&self.busy);
+        if self.view().runs_commands(term) { Ok(Some(busy)) } else { Err(Failure::Declined) }
+    }
+
+    /// Waits until the view is as wanted. Cancel safe.
+    async fn wait_until(&self, is_wanted: impl Fn(&RoleView) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if is_wanted(&self.view()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
+impl WritePath {
+    /// Takes part in choosing a home node from now on. A node without members is its own home node at once.
+    pub(crate) fn start_role(self: &Arc<Self>) {
+        let mut state = self.role.state.lock();
+        let (situation, max_drift) =
+            (self.situation(state.saved_term), self.replica.hlc.max_drift());
+        state.role = Some(HomeRole::new(self.mail.me, self.role.timeout, max_drift, &situation));
+        drop(state);
+        self.step_role(HomeRole::tick);
+    }
+
+    /// Lets time pass, for as long as the node runs.
+    pub(crate) async fn run_role(self: Arc<Self>) {
+        let mut members = self.members.changes();
+        loop {
+            self.role.state.lock().next_tick = None;
+            let pause = self.step_role(HomeRole::tick);
+            self.pass_hung_log();
+            self.get_in_sync();
+            self.expire_waiters();
+            tokio::select! {
+                biased;
+                () = self.role.hurry.notified() => {}
+                Ok(()) = members.changed() => {}
+                () = sleep(pause) => {}
+            }
+        }
+    }
+
+    fn situation(&self, saved_term: u64) -> Situation {
+        let (view, hlc) = (self.members.view(), &self.replica.hlc);
+        let placement = Placement::of(&view);
+        Situation {
+            now: self.role.now(),
+            clock: hlc.now(),
+            last_stamp: hlc.last(),
+            peers: placement.receivers().map(|member| member.id).collect(),
+            voters: placement.other_owners().collect(),
+            is_joined: view.has_joined(),
+            majority: placement.majority_in(self.live.limits().write_quorum),
+            health: self.health(),
+            in_sync_with: self.state.inbox.in_sync_with(),
+            saved_term,
+            // While the view says that it is ready, a command can begin at any moment.
+            is_busy: self.role.view().is_ready || self.role.busy.load(Ordering::SeqCst) > 0,
+        }
+    }
+
+    fn health(&self) -> Health {
+        let (log, timeout) = (&self.replica.log_health, self.role.timeout);
+        let (waited, used) = (log.waited(), self.replica.store().stats().memory_bytes);
+        let limit = self.live.limits().max_memory.as_bytes().unwrap_or(u64::MAX);
+        if waited >= timeout * 9 / 10 || log.has_failed_within(timeout) || self.replica.is_full() {
+            Health::Bad(Reason::Disk)
+        } else if used >= limit / 100 * 99 {
+            Health::Bad(Reason::Memory)
+        } else if waited >= timeout / 4
+            || self.replica.missed.any()
+            || self.lifecycle.readiness().is_err()
+        {
+            Health::Fair
+        } else if used >= limit / 10 * 9 {
+            Health::Tight
+        } else {
+            Health::Good
+        }
+    }
+
+    /// Passes an event to the role, and carries out what follows. Returns how long the next tick may wait.
+    pub(crate) fn step_role(
+        self: &Arc<Self>,
+        event: impl FnOnce(&mut HomeRole, &Situation),
+    ) -> Duration {
+        let mut guard = self.role.state.lock();
+        let state = &mut *guard;
+        let Some(role) = &mut state.role else { return self.role.timeout };
+        let situation = self.situation(state.saved_term);
+        event(role, &situation);
+        let (actions, pause, reason) =
+            (role.take_actions(), role.pause(&situation), role.last_reason());
+        let is_me = role.home().is_some_and(|home| home.node == self.mail.me);
+        let view = Arc::new(RoleView {
+            home: role.home(),
+            is_me,
+            term: role.term(),
+            counts_for: role.counts_for(),
+            is_ready: role.is_ready(),
+            is_orphan: role.is_orphan(&situation),
+            lease: role.lease(&situation).map(|end| self.role.began + end),
+            stamp_limit: role.stamp_limit(&situation),
+        });
+        if !role.routes().eq(self.mail.routes.load().iter().map(|(to, relay)| (*to, *relay))) {
+            self.mail.routes.store(Arc::new(role.routes().collect()));
+        }
+        if is_me && view.is_ready && !self.role.view().is_ready {
+            // A late write of an earlier term must not replace increments of this one.
+            self.replica.hlc.begin_new_shares();
+        }
+        let before = self.role.view.swap(Arc::clone(&view));
+        self.note_change(state, (&before, &view), reason);
+        for action in actions {
+            self.act(action);
+        }
+
+        let total = self.state.long_runs.total();
+        let more = total.saturating_sub(std::mem::replace(&mut state.told_time, total));
+        if is_me && !more.is_zero() {
+            self.mail.send_all(&situation.peers, Lane::Control, Message::MoreTime(more));
+        }
+        self.members.note_term(view.term);
+        if view.term > state.saved_term && !situation.voters.is_empty() && !state.is_saving {
+            state.is_saving = true;
+            self.tasks.spawn(Arc::clone(self).save_term(view.term));
+        }
+        let due = Instant::now() + pause;
+        if state.next_tick.is_none_or(|planned| due + Duration::from_millis(2) < planned)
+            && state.next_tick.replace(due).is_some()
+        {
+            self.role.hurry.notify_one();
+        }
+        pause
+    }
+
+    fn note_change(
+        &self,
+        state: &mut State,
+        (before, view): (&RoleView, &RoleView),
+        reason: Reason,
+    ) {
+        let (now, home) = (Instant::now(), view.home.map(|home| home.node));
+        if before.is_me && before.home != view.home {
+            self.end_term();
+        }
+        // A home node that gives up its role as planned still answers all calls.
+        let is_lost = matches!(reason, Reason::Silent | Reason::Closed | Reason::Disk);
+        if let Some(old) = before.home.filter(|old| is_lost && Some(old.node) != home) {
+            state.lost.insert(old.node, now + self.role.timeout / 5);
+        }
+        state.lost.retain(|node, _| Some(*node) != home);
+        for (node, _) in state.lost.iter().filter(|(_, until)| now >= **until) {
+            self.mail.abandon_calls(*node);
+        }
+        state.lost.retain(|_, until| now < *until);
+        let seen = |view: &RoleView| (view.home, view.counts_for, view.is_ready, view.is_orphan);
+        if seen(before) != seen(view) {
+            self.role.changed.notify_waiters();
+        }
+    }
+
+    fn act(self: &Arc<Self>, action: RoleAction) {
+        match action {
+            RoleAction::Send { to, relay, message } => {
+                let mut packet = self.mail.packet(Lane::Control, Message::Role(message));
+                packet.relay = relay.map_or(Relay::None, |_| Relay::To(to));
+                self.mail.post([relay.unwrap_or(to)].into_iter(), &packet);
+                if let (RoleMessage::Beat(beat), None) = (message, relay) {
+                    self.send_position(to, beat.term);
+                }
+            }
+            RoleAction::CatchUp(member, term) => {
+                let this = Arc::clone(self);
+                self.tasks.spawn_loop(async move {
+                    let has_worked = this.catch_up_with(member).await;
+                    this.step_role(|role, situation| {
+                        role.caught_up(situation, member, term, has_worked);
+                    });
+                });
+            }
+            RoleAction::Changed(None, reason) => {
+                tracing::warn!(%reason, "this node gives up the role of the home node");
+            }
+            RoleAction::Changed(Some(Home { node, term }), reason) => {
+                let this_node = node == self.mail.me;
+                tracing::info!(home = %node, term, this_node, %reason, "new home node");
+            }
+        }
+    }
+
+    async fn save_term(self: Arc<Self>, term: u64) {
+        let saved = self.members.save_to(self.metadata.as_ref()).await;
+        if let Err(error) = &saved {
+            tracing::error!(%error, "cannot save the term; with majority quorums, this node cannot vote");
+            tokio::select! {
+                biased;
+                () = self.tasks.stopped() => return,
+                () = sleep(self.role.timeout) => {}
+            }
+        }
+        {
+            let mut state = self.role.state.lock();
+            state.is_saving = false;
+            state.saved_term = if saved.is_ok() { term } else { state.saved_term };
+        }
+        self.step_role(HomeRole::tick);
+    }
+
+    /// Gives up the role for good. Returns when the next home node has the data of this node, if any member can take the role.
+    pub(crate) async fn step_down(self: &Arc<Self>) {
+        let mut has_followers = false;
+        self.step_role(|role, situation| {
+            has_followers = role.has_followers(situation);
+            // Alone, it still runs the commands of its last clients.
+            if has_followers || !self.role.view().is_me {
+                role.resign(situation, Reason::Stopping, None);
+            }
+        });
+        if has_followers {
+            self.role.wait_until(|view| !view.is_me && view.is_ready).await;
+        }
+    }
+
+    /// Gives the role to a member, or to any. Returns `false` if this node has no role to give, or that member cannot take it.
+    pub(super) fn hand_over(self: &Arc<Self>, wanted: Option<NodeId>) -> bool {
+        let mut heir = None;
+        self.step_role(|role, situation| {
+            heir = role
+                .heirs(situation)
+                .into_iter()
+                .find(|id| wanted.is_none_or(|wanted| wanted == *id));
+            if heir.is_some() {
+                role.resign(situation, Reason::Requested, heir);
+            }
+        });
+        heir.is_some()
+    }
+
+    /// See [`ClientApi::failover`](crate::ports::ClientApi::failover).
+    pub(crate) async fn failover(
+        self: &Arc<Self>,
+        to: Option<NodeId>,
+    ) -> Result<Home, FailoverError> {
+        if let Some(id) =
+            to.filter(|id| *id != self.mail.me && self.members.view().get(*id).is_none())
+        {
+            return Err(FailoverError::Unknown(id));
+        }
+        let ready_after = async |term| {
+            let is_next =
+                |view: &RoleView| view.is_ready && view.home.is_some_and(|home| home.term > term);
+            let waited = timeout(FAILOVER_TIMEOUT, self.role.wait_until(is_next)).await;
+            waited.ok().and(self.role.view().home).ok_or(ClientError::NoHomeNode)
+        };
+        let old = ready_after(0).await?;
+        if to == Some(old.node) {
+            return Ok(old);
+        }
+        // A member that has just become ready says so in its next answer.
+        for _ in 0..5 {
+            let is_begun = if old.node == self.mail.me {
+                self.hand_over(to)
+            } else {
+                let response =
+                    self.mail.ask(old.node, Request::Failover(to), self.role.timeout).await;
+                matches!(response.ok_or(ClientError::NoHomeNode)?, Response::Told(_))
+            };
+            if is_begun {
+                return Ok(ready_after(old.term).await?);
+            }
+            sleep(self.role.timeout / 10).await;
+        }
+        Err(FailoverError::NoHeir)
+    }
+}

@@ -1,0 +1,152 @@
+//! Clients that wait for a key, as `BLPOP` does. The home node keeps the lines ([`WaitingLines`]), and each node its clients.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use crate::app::write::write_path::WritePath;
+use crate::domain::{Key, NodeId, Ticket, Timestamp, WaitingLines};
+use crate::ports::{ChangeWaiter, Lane, LineMessage, Message};
+
+#[derive(Default)]
+pub(crate) struct Waiters {
+    lines: Mutex<WaitingLines>,
+    /// The clients of this node, by their numbers.
+    clients: Mutex<BTreeMap<u64, Arc<Notify>>>,
+    count: AtomicU64,
+}
+
+/// A client that waits. It leaves the lines when this is dropped.
+pub(crate) struct Waiter {
+    path: Arc<WritePath>,
+    id: u64,
+    keys: Vec<Key>,
+    since: Timestamp,
+    woken: Arc<Notify>,
+    /// Where it has its place, and when it has to renew it.
+    place: (Option<NodeId>, Instant),
+    has_turn: bool,
+}
+
+impl WritePath {
+    /// See [`ClientApi::wait_for_change`](crate::ports::ClientApi::wait_for_change).
+    pub(crate) fn wait_for(self: &Arc<Self>, keys: Vec<Key>) -> Waiter {
+        let id =
+            self.mail.life.wrapping_add(self.state.waiters.count.fetch_add(1, Ordering::Relaxed));
+        let (woken, since) = (Arc::new(Notify::new()), self.replica.hlc.now());
+        self.state.waiters.clients.lock().insert(id, Arc::clone(&woken));
+        let place = (None, Instant::now());
+        let mut waiter =
+            Waiter { path: Arc::clone(self), id, keys, since, woken, place, has_turn: false };
+        waiter.hold(false);
+        waiter
+    }
+
+    /// A key has changed that somebody may wait for.
+    pub(crate) fn note_changed(&self, key: &Key) {
+        self.change_lines(|lines, lives| {
+            lines.note(&key.whole(), self.role.now(), lives).into_iter().collect()
+        });
+    }
+
+    pub(super) fn expire_waiters(&self) {
+        self.change_lines(|lines, lives| lines.expire(self.role.now(), lives));
+    }
+
+    pub(super) fn handle_line(&self, node: NodeId, id: u64, message: LineMessage) {
+        let (ticket, now) = (Ticket { node, id }, self.role.now());
+        match message {
+            LineMessage::Wake => self
+                .state
+                .waiters
+                .clients
+                .lock()
+                .get(&id)
+                .into_iter()
+                .for_each(|it| it.notify_one()),
+            LineMessage::Hold { keys, since, is_renewal } => {
+                self.change_lines(|lines, lives| {
+                    lines.hold((ticket, since, is_renewal), &keys, now, lives)
+                });
+            }
+            LineMessage::Pass | LineMessage::Leave => {
+                self.change_lines(|lines, lives| {
+                    lines.pass(ticket, message == LineMessage::Leave, now, lives)
+                });
+            }
+        }
+    }
+
+    fn change_lines(
+        &self,
+        change: impl FnOnce(&mut WaitingLines, &dyn Fn(&Key) -> bool) -> Vec<Ticket>,
+    ) {
+        let mut lines = self.state.waiters.lines.lock();
+        let woken = change(&mut lines, &|key| self.replica.key_type(key).is_some());
+        self.replica.feed.set_awaited(lines.count() > 0);
+        drop(lines);
+        for Ticket { node, id } in woken {
+            self.send_line(node, id, LineMessage::Wake);
+        }
+    }
+
+    fn send_line(&self, to: NodeId, id: u64, message: LineMessage) {
+        if to == self.mail.me {
+            self.handle_line(to, id, message);
+        } else {
+            self.mail.send(to, Lane::Writes, Message::Line(id, message));
+        }
+    }
+}
+
+impl Waiter {
+    fn home(&self) -> Option<NodeId> {
+        self.path.role.view().home.map(|home| home.node)
+    }
+
+    fn hold(&mut self, is_renewal: bool) {
+        self.place = (self.home(), Instant::now() + WaitingLines::RENEWED_EVERY);
+        self.send(LineMessage::Hold { keys: self.keys.clone(), since: self.since, is_renewal });
+    }
+
+    fn send(&self, message: LineMessage) {
+        if let Some(home) = self.place.0 {
+            self.path.send_line(home, self.id, message);
+        }
+    }
+}
+
+#[async_trait]
+impl ChangeWaiter for Waiter {
+    async fn next(&mut self) {
+        if std::mem::take(&mut self.has_turn) {
+            self.send(LineMessage::Pass);
+        }
+        let path = Arc::clone(&self.path);
+        loop {
+            let changed = path.role.changed.notified();
+            if self.place.0 != self.home() || Instant::now() >= self.place.1 {
+                self.hold(true);
+            }
+            tokio::select! {
+                biased;
+                () = self.woken.notified() => break,
+                () = changed => {}
+                () = sleep_until(self.place.1) => {}
+            }
+        }
+        self.has_turn = true;
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        self.path.state.waiters.clients.lock().remove(&self.id);
+        self.send(LineMessage::Leave);
+    }
+}

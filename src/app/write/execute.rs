@@ -1,0 +1,242 @@
+//! Step 3: runs commands on a transaction, one after the other. Each sees what those before it have written.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::app::replica::keyspace::Replacement;
+use crate::domain::{Content, Key, KeyType, KeyedEntry, Timestamp, Value};
+use crate::ports::{
+    Answer, CallerHooks, ClientError, Command, CommandResult, ExpiryCondition, Packet, Program,
+    Refusal, Transaction, Verdict, WriteCondition,
+};
+
+use super::key_locks::HeldKeys;
+use super::queue::Job;
+use super::transaction::StoreTransaction;
+use super::write_path::{Failure, WritePath};
+
+/// No further command joins a batch that has written so many entries, or bytes.
+const MAX_BATCH: (usize, u64) = (16_384, 4 << 20);
+
+/// Commands that have run, and what they want to write.
+pub(super) struct Batch {
+    pub(super) term: u64,
+    pub(super) is_plain: bool,
+    /// Each with its result, and the range of its entries.
+    pub(super) jobs: Vec<(Arc<Job>, CommandResult, Range<usize>)>,
+    /// Commands that were refused. That may be because of what those before them want to write.
+    pub(super) refused: Vec<(Arc<Job>, ClientError)>,
+    pub(super) entries: Vec<KeyedEntry>,
+    pub(super) replacements: Vec<Replacement>,
+    pub(super) messages: Vec<Bytes>,
+}
+
+impl Job {
+    /// Only commands of one kind share a commit.
+    fn kind(&self) -> (u64, bool) {
+        (self.term, self.request.command.is_plain())
+    }
+
+    /// The hooks that are asked about a program when it has run, and before it takes effect. About any other command, they were
+    /// asked at the node that the client has called.
+    pub(super) fn vetoers(&self) -> &[String] {
+        match &self.request.command {
+            Command::Program(_, hooks) => &hooks.vetoers,
+            _ => &[],
+        }
+    }
+
+    fn is_slow(&self) -> bool {
+        matches!(&self.request.command, Command::Program(program, _) if program.is_slow())
+    }
+}
+
+impl WritePath {
+    /// Executes and commits the commands from a queue, in as few batches as possible.
+    pub(super) async fn run_jobs(self: &Arc<Self>, queue: u8, mut jobs: VecDeque<Arc<Job>>) {
+        jobs.make_contiguous().sort_by_key(|job| job.kind());
+        let (mut is_alone, mut limit) = (jobs.iter().any(|job| job.is_slow()), usize::MAX);
+        while let Some(deadline) = jobs.iter().map(|job| job.request.deadline.at).max() {
+            let mut locks = self.state.locks.begin(queue, is_alone).await;
+            if let Err(error) = self.replica.prepare_versions(deadline).await {
+                jobs.drain(..)
+                    .for_each(|job| job.finish(Err(self.failure_of_log(&error, job.term))));
+                return;
+            }
+            // So that a correction of the clock waits for all that gets a version from here on.
+            let _change = self.replica.in_flight.begin();
+            let batch = self.execute(&mut jobs, limit, &mut locks);
+            is_alone |= locks.has_conflict;
+            let one_by_one = self.commit(batch).await;
+            if !one_by_one.is_empty() {
+                limit = 1;
+                one_by_one.into_iter().rev().for_each(|job| jobs.push_front(job));
+            }
+        }
+    }
+
+    /// Runs at most `limit` of the first commands, and takes them out.
+    fn execute(
+        &self,
+        jobs: &mut VecDeque<Arc<Job>>,
+        limit: usize,
+        locks: &mut HeldKeys<'_>,
+    ) -> Batch {
+        let _run = self.state.long_runs.begin();
+        let (term, is_plain) = jobs.front().map(|job| job.kind()).unwrap_or_default();
+        let may_run = self.role.view().runs_commands(term).then_some(()).ok_or(Failure::Declined);
+        // While it waited, this node may have left, or may have had to join again.
+        let may_run =
+            may_run.and_then(|()| Ok(self.lifecycle.check_joined_or_relaying(&self.members)?));
+        // In a cluster, a reply may have to go to another node.
+        let is_only_node = self.members.view().peers().next().is_none();
+        let max_reply_bytes = if is_only_node { usize::MAX } else { Packet::MAX_BYTES };
+
+        let mut data = StoreTransaction::new(&self.replica, self.live.limits(), Some(locks));
+        let (mut done, mut refused) = (Vec::with_capacity(jobs.len().min(limit)), Vec::new());
+        while done.len() < limit
+            && data.written.len() < MAX_BATCH.0
+            && data.written_bytes.1 < MAX_BATCH.1
+        {
+            // A command may be vetoed, and the next one must not have seen what it has written.
+            let fits = |job: &Arc<Job>| {
+                job.kind() == (term, is_plain) && (done.is_empty() || job.vetoers().is_empty())
+            };
+            let Some(job) = jobs.front().is_some_and(fits).then(|| jobs.pop_front()).flatten()
+            else {
+                break;
+            };
+            if let Err(failure) = &may_run {
+                job.finish(Err(failure.clone()));
+                continue;
+            }
+            if !job.begin() {
+                continue;
+            }
+            data.begin();
+            let result = run(&job.request.command, &mut data, max_reply_bytes);
+            let must_repeat = data.must_repeat();
+            data.end(result.is_ok() && !must_repeat);
+            let (range, reads) = data.end_command();
+            let is_last = !job.vetoers().is_empty();
+            match result {
+                _ if must_repeat => jobs.push_front(job),
+                Ok(mut result) => {
+                    result.for_hooks.reads = reads;
+                    done.push((job, result, range));
+                }
+                Err(error) => refused.push((job, error)),
+            }
+            if must_repeat || is_last {
+                break;
+            }
+        }
+        let (entries, replacements, messages) = data.finish();
+        Batch { term, is_plain, jobs: done, refused, entries, replacements, messages }
+    }
+
+    /// Runs a program that only reads, on what this node holds. It sees no part of a commit.
+    pub(super) async fn read(
+        &self,
+        program: &dyn Program,
+        hooks: &Arc<CallerHooks>,
+    ) -> Result<CommandResult, Failure> {
+        let reading = self.replica.visibility.read().await;
+        let (reply, (_, reads)) = {
+            let mut data = StoreTransaction::new(&self.replica, self.live.limits(), None);
+            data.hooks = Some(Arc::clone(hooks));
+            (program.run(&mut data), data.end_command())
+        };
+        drop(reading);
+        if !hooks.vetoers.is_empty() {
+            Box::pin(self.hooks.before_program(&hooks.vetoers, &reads, &[])).await?;
+        }
+        let mut result = CommandResult { reply: reply.into(), ..CommandResult::unknown() };
+        (result.answer.verdict, result.for_hooks.reads) = (Verdict::Success, reads);
+        Ok(result)
+    }
+}
+
+/// Runs one command. Its quorum is not known yet.
+fn run(
+    command: &Command,
+    data: &mut StoreTransaction<'_, '_>,
+    max_reply_bytes: usize,
+) -> Result<CommandResult, ClientError> {
+    let mut result = CommandResult::unknown();
+    let answer = &mut result.answer;
+    match command {
+        Command::Program(program, hooks) => {
+            data.hooks = Some(Arc::clone(hooks));
+            result.reply = program.run(data).into();
+            data.check_writes()?;
+            if result.reply.len() > max_reply_bytes {
+                return Err(Refusal::TooLong.into());
+            }
+        }
+        Command::Increment(key, by) => {
+            if data.get(key).is_none() {
+                data.check_type(key, Some(KeyType::Map))?;
+            }
+            answer.value = Some(Value::new(data.increment(key, *by)?.to_string()));
+            (answer.timestamp, answer.expires) = (data.last_written(), data.expires(key));
+        }
+        Command::Write(key, content, condition) => write(data, key, content, *condition, answer)?,
+        Command::Expire(key, ttl, condition) => {
+            let until = ttl.map(|ttl| data.time_after(ttl));
+            expire(data, key, until, *condition, answer);
+        }
+        Command::Wait => {}
+    }
+    Ok(result)
+}
+
+fn write(
+    data: &mut StoreTransaction<'_, '_>,
+    key: &Key,
+    content: &Content,
+    condition: Option<WriteCondition>,
+    answer: &mut Answer,
+) -> Result<(), ClientError> {
+    if key.is_part() {
+        data.check_type(key, content.value().map(KeyType::of_member))?;
+    }
+    // What a plain removal has removed, the replicas say.
+    let found = condition.and_then(|_| data.get(key));
+    let is_met = condition.is_none_or(|condition| match condition {
+        WriteCondition::Absent => {
+            found.is_none() && (key.is_part() || data.key_type(key).is_none())
+        }
+        WriteCondition::Timestamp(at) => found.as_ref().is_some_and(|found| found.timestamp == at),
+    });
+    if !is_met {
+        return Err(Refusal::ConditionFailed.into());
+    }
+    if let Content::Live(value) = content {
+        data.set(key, value.clone())?;
+        (answer.value, answer.expires) = (Some(value.clone()), value.until());
+    } else {
+        data.remove(key);
+        answer.value = found.map(|found| found.value);
+    }
+    answer.timestamp =
+        data.last_written().filter(|_| answer.value.is_some() || condition.is_none());
+    Ok(())
+}
+
+fn expire(
+    data: &mut StoreTransaction<'_, '_>,
+    key: &Key,
+    until: Option<Timestamp>,
+    condition: ExpiryCondition,
+    answer: &mut Answer,
+) {
+    answer.expires = data.expires(key);
+    if data.key_type(key).is_some() && condition.allows(answer.expires, until) {
+        data.expire(key, until);
+        (answer.timestamp, answer.expires) = (data.last_written(), until);
+    }
+}

@@ -1,0 +1,71 @@
+//! Before a command runs on the data of one node, this node makes sure that it has what a quorum holds.
+//!
+//! A call of the HTTP API is about one key or member, which is read from the replicas. A program may use any keys, however large.
+//! For it, the members confirm that this node has all their commits (`home/confirm.rs`).
+
+use std::sync::Arc;
+
+use crate::app::read::read::ReadResult;
+use crate::domain::{Key, Placement, QuorumSpec, ReadTarget};
+use crate::ports::{Command, Origin, Verdict, WriteCondition};
+
+use super::write_path::{Failure, Request, WritePath};
+
+impl WritePath {
+    /// Returns the quorum for what the command writes, and how the read went.
+    pub(super) async fn fetch(
+        self: &Arc<Self>,
+        request: &Request,
+        term: u64,
+    ) -> Result<(QuorumSpec, Option<ReadResult>), Failure> {
+        let mut quorum = request.quorum;
+        let (key, is_about_members) = match &request.command {
+            Command::Program(..)
+                if term > 0 && self.live.limits().read_quorum != QuorumSpec::ONE =>
+            {
+                Box::pin(self.confirm(request, term)).await?;
+                return Ok((quorum, None));
+            }
+            Command::Write(key, _, Some(condition)) => {
+                if Placement::of(&self.members.view()).majority_in(quorum).is_none() {
+                    quorum = QuorumSpec::Majority;
+                }
+                (key, *condition == WriteCondition::Absent && !key.is_part())
+            }
+            Command::Expire(key, ..) => (key, true),
+            Command::Increment(key, _) if quorum != QuorumSpec::ONE => (key, false),
+            _ => return Ok((quorum, None)),
+        };
+        Ok((quorum, Some(Box::pin(self.fetch_key(key, is_about_members, quorum, request)).await)))
+    }
+
+    /// Gets what a quorum holds of a key, and maybe as many of its members as it takes to see whether there are any.
+    async fn fetch_key(
+        &self,
+        key: &Key,
+        is_about_members: bool,
+        quorum: QuorumSpec,
+        request: &Request,
+    ) -> ReadResult {
+        let (mut target, whole) = (ReadTarget::from(key.clone()), key.whole());
+        loop {
+            let (mut state, read) =
+                self.reader.newest(&target, quorum, request.deadline.at, request.trace).await;
+            if quorum == QuorumSpec::ONE {
+                // That was this node alone.
+                return read;
+            }
+            let is_page = matches!(target, ReadTarget::Members { .. });
+            let has_members = !state.members(self.replica.hlc.now()).is_empty();
+            let after = state.through.take();
+            self.replica.apply(state.into_keyed(&whole).collect(), Origin::Repair).await;
+            if !is_about_members
+                || read.verdict() != Verdict::Success
+                || (is_page && (has_members || after.is_none()))
+            {
+                return read;
+            }
+            target = ReadTarget::Members { key: whole.clone(), after, limit: 1 };
+        }
+    }
+}

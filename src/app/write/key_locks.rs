@@ -1,0 +1,111 @@
+//! `KeyLocks`: keeps the batches of different threads apart, from their first read of a key until their commit is sent.
+//!
+//! A batch locks each key when it first uses it, and never waits for one. If another batch has the key, it undoes the present
+//! command, and commits those before it. The rest then waits until it can run alone. So there is no deadlock, and nobody needs to
+//! know the keys of a command ahead. Scripts, and commands on all keys, always run alone.
+
+use std::hash::BuildHasher;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use rapidhash::fast::RandomState;
+use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use crate::domain::Key;
+
+/// Keys share so many locks. They fit into the cache of a core.
+const LOCKS: usize = 1 << 16;
+
+pub(super) struct KeyLocks {
+    /// One more than the number of the queue whose batch holds a lock, or 0.
+    holders: Box<[AtomicU8]>,
+    hasher: RandomState,
+    batches: RwLock<()>,
+}
+
+impl Default for KeyLocks {
+    fn default() -> Self {
+        let holders = (0..LOCKS).map(|_| AtomicU8::new(0)).collect();
+        Self { holders, hasher: RandomState::default(), batches: RwLock::default() }
+    }
+}
+
+/// The locks of a batch, until dropped.
+pub(super) struct HeldKeys<'a> {
+    locks: &'a KeyLocks,
+    holder: u8,
+    held: Vec<&'a AtomicU8>,
+    /// Whether the batch has used a key that it has not got.
+    pub(super) has_conflict: bool,
+    _shared: Option<RwLockReadGuard<'a, ()>>,
+    alone: Option<RwLockWriteGuard<'a, ()>>,
+}
+
+impl KeyLocks {
+    /// Begins a batch of this queue. Cancel safe.
+    pub(super) async fn begin(&self, queue: u8, is_alone: bool) -> HeldKeys<'_> {
+        let (shared, alone) = if is_alone {
+            (None, Some(self.batches.write().await))
+        } else {
+            (Some(self.batches.read().await), None)
+        };
+        HeldKeys {
+            locks: self,
+            holder: queue + 1,
+            held: Vec::new(),
+            has_conflict: false,
+            _shared: shared,
+            alone,
+        }
+    }
+}
+
+impl HeldKeys<'_> {
+    /// Locks a key with all its members.
+    pub(super) fn lock(&mut self, key: &Key) {
+        let place = usize::try_from(self.locks.hasher.hash_one(key.as_bytes()) % LOCKS as u64);
+        let lock = place.ok().and_then(|place| self.locks.holders.get(place));
+        let Some(lock) = lock.filter(|lock| lock.load(Ordering::Relaxed) != self.holder) else {
+            return;
+        };
+        match lock.compare_exchange(0, self.holder, Ordering::Acquire, Ordering::Relaxed) {
+            Ok(_) => self.held.push(lock),
+            Err(_) => self.has_conflict = true,
+        }
+    }
+
+    /// Returns whether the batch has all keys.
+    pub(super) const fn lock_all(&mut self) -> bool {
+        self.has_conflict |= self.alone.is_none();
+        self.alone.is_some()
+    }
+}
+
+impl Drop for HeldKeys<'_> {
+    fn drop(&mut self) {
+        self.held.iter().for_each(|lock| lock.store(0, Ordering::Release));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::app::fixture::key;
+
+    #[tokio::test]
+    async fn a_key_has_one_holder_and_a_batch_that_runs_alone_waits_for_all_others() {
+        let locks = KeyLocks::default();
+        let (mut first, mut second) = (locks.begin(0, false).await, locks.begin(1, false).await);
+        first.lock(&key("k"));
+        first.lock(&key("k"));
+        second.lock(&key("k"));
+        assert!(!first.has_conflict && second.has_conflict && !first.lock_all());
+        drop(second);
+        assert!(locks.begin(1, true).now_or_never().is_none());
+        drop(first);
+        let mut alone = locks.begin(1, true).await;
+        alone.lock(&key("k"));
+        assert!(alone.lock_all() && !alone.has_conflict);
+    }
+}

@@ -1,0 +1,74 @@
+//! `LongRuns`: a command such as `FLUSHALL` takes as long as it takes. That is no reason to give up on it, or on those that wait
+//! behind it. So their deadlines are extended.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// If commands run for longer, those that wait get more time.
+const LONG_RUN: Duration = Duration::from_millis(20);
+
+/// Logging and merging what a command has written can take so many times as long as running it.
+const FACTOR: u32 = 20;
+
+#[derive(Default)]
+pub(crate) struct LongRuns {
+    /// All time that was granted for runs that have ended, in microseconds.
+    granted: AtomicU64,
+    /// When the present runs began.
+    running: Mutex<Vec<Instant>>,
+}
+
+/// The deadline of a request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Deadline {
+    pub(crate) at: Instant,
+    granted_before: Duration,
+}
+
+impl LongRuns {
+    pub(crate) fn deadline(&self, at: Instant) -> Deadline {
+        Deadline { at, granted_before: Duration::from_micros(self.granted.load(Ordering::Relaxed)) }
+    }
+
+    pub(crate) fn extend(&self, deadline: Deadline) -> Instant {
+        deadline.at + self.total().saturating_sub(deadline.granted_before)
+    }
+
+    /// All time that was granted so far.
+    pub(crate) fn total(&self) -> Duration {
+        let running = self.running.lock();
+        let long = running.iter().map(Instant::elapsed).filter(|time| *time > LONG_RUN);
+        long.sum::<Duration>() * FACTOR
+            + Duration::from_micros(self.granted.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn grant(&self, time: Duration) {
+        self.granted
+            .fetch_add(u64::try_from(time.as_micros()).unwrap_or_default(), Ordering::Relaxed);
+    }
+
+    /// Commands run until the result is dropped.
+    pub(crate) fn begin(&self) -> Run<'_> {
+        let begun = Instant::now();
+        self.running.lock().push(begun);
+        Run(self, begun)
+    }
+}
+
+pub(crate) struct Run<'a>(&'a LongRuns, Instant);
+
+impl Drop for Run<'_> {
+    fn drop(&mut self) {
+        let Self(runs, begun) = *self;
+        let mut running = runs.running.lock();
+        if let Some(place) = running.iter().position(|other| *other == begun) {
+            running.swap_remove(place);
+        }
+        runs.grant(
+            Some(begun.elapsed()).filter(|time| *time > LONG_RUN).unwrap_or_default() * FACTOR,
+        );
+    }
+}

@@ -1,0 +1,365 @@
+//! Step 5: numbers the commits of this node, sends them to the peers, and keeps track of who has got them.
+//!
+//! Nothing here waits. What a peer does not acknowledge becomes hints. The other end of the stream is `home/inbox.rs`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::app::runtime::settings::transfer_timeout;
+use crate::domain::{KeyedEntry, Liveness, MemberView, NodeId, Phase, Placement};
+use crate::ports::{Ack, Commit, Exception, Lane, Message, Packet, PeerError, PeerStats};
+
+use super::write_path::WritePath;
+
+/// How often commits without an acknowledgement are checked for their timeout.
+const CHECK_EVERY: Duration = Duration::from_millis(50);
+
+/// What an entry takes in a message, apart from its key and its value, at most.
+const FRAMING_BYTES: usize = 48;
+
+#[derive(Default)]
+pub(crate) struct Outbox(Mutex<Streams>);
+
+#[derive(Default)]
+struct Streams {
+    last: u64,
+    last_delivery: u64,
+    to: BTreeMap<NodeId, Stream>,
+}
+
+/// The commits to one peer.
+#[derive(Default)]
+struct Stream {
+    unacknowledged: VecDeque<Sent>,
+    /// Commits of the home node that clients wait for. The peer counts for them once it is in sync.
+    parked: Vec<(Arc<Receipts>, Vec<Exception>)>,
+    /// Whether the peer has said that it is in sync, and in which term. 0 if it may have missed a commit since.
+    in_sync_term: u64,
+    is_watched: bool,
+    stats: PeerStats,
+}
+
+struct Sent {
+    receipts: Arc<Receipts>,
+    at: Instant,
+    timeout: Duration,
+}
+
+/// A commit, and what the peers have said about it.
+pub(super) struct Receipts {
+    commit: Arc<Commit>,
+    /// After this time, no client waits for it.
+    until: Instant,
+    pub(super) state: Mutex<ReceiptState>,
+    pub(super) changed: Notify,
+}
+
+pub(super) struct ReceiptState {
+    pub(super) peers: Vec<(NodeId, Receipt)>,
+    /// Hints are delivered from the store, so they have to wait until the commit is there.
+    is_merged: bool,
+    hints: Vec<(NodeId, Option<usize>)>,
+}
+
+pub(super) enum Receipt {
+    Pending,
+    Held(Vec<Exception>),
+    /// It does not count, but may have the commit.
+    Unknown,
+    NotSent,
+}
+
+impl Receipts {
+    /// Whether it was not made by the home node.
+    pub(super) fn is_plain(&self) -> bool {
+        self.commit.term == 0
+    }
+
+    fn set(&self, peer: NodeId, receipt: Receipt) {
+        if let Some((_, known)) = self.state.lock().peers.iter_mut().find(|(id, _)| *id == peer) {
+            *known = receipt;
+        }
+        self.changed.notify_waiters();
+    }
+}
+
+impl Stream {
+    /// Takes out the oldest commit that is on its way.
+    fn pop_if(&mut self, is_over: impl FnOnce(&Sent) -> bool) -> Option<Sent> {
+        self.unacknowledged.front().is_some_and(is_over).then(|| self.unacknowledged.pop_front())?
+    }
+
+    /// Keeps a commit of the home node if a client waits for it.
+    fn park(&mut self, receipts: Arc<Receipts>, exceptions: Vec<Exception>) {
+        if receipts.commit.term > 0 && receipts.commit.is_awaited {
+            self.parked.push((receipts, exceptions));
+        }
+    }
+}
+
+impl Outbox {
+    /// The number of the last commit.
+    pub(crate) fn last(&self) -> u64 {
+        self.0.lock().last
+    }
+
+    /// Whether a commit to this peer is on its way.
+    pub(super) fn is_waiting_for(&self, peer: NodeId) -> bool {
+        self.0.lock().to.get(&peer).is_some_and(|stream| !stream.unacknowledged.is_empty())
+    }
+
+    pub(crate) fn stats(&self, peer: NodeId) -> PeerStats {
+        self.0.lock().to.get(&peer).map_or_else(PeerStats::default, |stream| PeerStats {
+            unanswered_write: stream.unacknowledged.front().map(|sent| sent.at.elapsed()),
+            ..stream.stats
+        })
+    }
+}
+
+impl WritePath {
+    /// Sends a commit to the peers, and then its messages, which are also delivered here. `patience` is how long its clients wait.
+    pub(super) fn replicate(
+        self: &Arc<Self>,
+        mut commit: Commit,
+        messages: &[Bytes],
+        is_merged: bool,
+        patience: Duration,
+    ) -> Option<Arc<Receipts>> {
+        let mut streams = self.state.outbox.0.lock();
+        let view = self.members.view();
+        let has_news = !commit.entries.is_empty() || commit.is_awaited;
+        let receipts = (has_news && Placement::of(&view).receivers().next().is_some()).then(|| {
+            streams.last += 1;
+            commit.number = streams.last;
+            let peers =
+                Placement::of(&view).receivers().map(|it| (it.id, Receipt::Pending)).collect();
+            let state = Mutex::new(ReceiptState { peers, is_merged, hints: Vec::new() });
+            let until = Instant::now() + patience;
+            let receipts = Arc::new(Receipts {
+                commit: Arc::new(commit),
+                until,
+                state,
+                changed: Notify::new(),
+            });
+            self.send_commit(&mut streams, &view, &receipts, patience);
+            receipts
+        });
+        if !messages.is_empty() {
+            // Under the lock, so that all nodes deliver messages in the same order.
+            self.deliver(messages);
+            let up = Placement::of(&view)
+                .receivers()
+                .filter(|it| view.liveness(it.id) != Liveness::Down);
+            let up: Vec<_> = up.map(|member| member.id).collect();
+            for some in chunks(messages) {
+                streams.last_delivery += 1;
+                let message = Message::Deliver(streams.last_delivery, some.to_vec());
+                self.mail.send_all(&up, Lane::Writes, message);
+            }
+        }
+        receipts
+    }
+
+    fn send_commit(
+        self: &Arc<Self>,
+        streams: &mut Streams,
+        view: &MemberView,
+        receipts: &Arc<Receipts>,
+        patience: Duration,
+    ) {
+        let (commit, at) = (&receipts.commit, Instant::now());
+        let bytes: usize = commit.entries.iter().map(KeyedEntry::payload_bytes).sum();
+        let timeout = transfer_timeout(bytes, self.peer_timeout.max(patience));
+        // The peers get a longer one by comparing their data.
+        let fits = bytes + commit.entries.len() * FRAMING_BYTES <= Packet::MAX_BYTES;
+        let all = || Placement::of(view).receivers().map(|member| member.id);
+        let up: Vec<_> = all().filter(|id| fits && self.is_reachable(view, *id)).collect();
+        let full = self.mail.send_all(&up, Lane::Writes, Message::Commit(Arc::clone(commit)));
+        for id in all() {
+            let stream = streams.to.entry(id).or_default();
+            if !up.contains(&id) || full.contains(&id) {
+                if view.liveness(id) != Liveness::Down {
+                    stream.stats.note_failure(&PeerError::Unreachable(String::new()));
+                }
+                let is_final = commit.term == 0 || !self.is_reachable(view, id);
+                self.note_missed(
+                    id,
+                    stream,
+                    Arc::clone(receipts),
+                    is_final.then_some(Receipt::NotSent),
+                );
+                continue;
+            }
+            stream.unacknowledged.push_back(Sent { receipts: Arc::clone(receipts), at, timeout });
+            if !std::mem::replace(&mut stream.is_watched, true) {
+                self.tasks.spawn(Arc::clone(self).watch_stream(id));
+            }
+        }
+    }
+
+    /// Whether it is worth sending anything to a member.
+    pub(crate) fn is_reachable(&self, view: &MemberView, id: NodeId) -> bool {
+        view.get(id).is_some_and(|member| member.phase != Phase::Left)
+            && (self.mail.has_relay(id)
+                || (view.liveness(id) != Liveness::Down && !self.mail.is_unreachable(id)))
+    }
+
+    /// Entries that have changed the data of the home node go to the members as a commit. So a member that is in sync holds all
+    /// that a reply was computed from.
+    pub(crate) fn pass_on(self: &Arc<Self>, repairs: &[&KeyedEntry]) {
+        let Some(home) = self.role.view().home.filter(|home| home.node == self.mail.me) else {
+            return;
+        };
+        // Otherwise two home nodes would pass an entry back and forth for ever.
+        let entries =
+            repairs.iter().copied().filter(|it| self.replica.is_new(it)).cloned().collect();
+        self.replicate(
+            Commit { term: home.term, entries, ..Commit::default() },
+            &[],
+            true,
+            Duration::ZERO,
+        );
+    }
+
+    /// Tells the members that may lack a commit which one was the last. Without this, they would only notice at the next one.
+    pub(crate) fn send_position(&self, to: NodeId, term: u64) {
+        let mut streams = self.state.outbox.0.lock();
+        let last = streams.last;
+        let stream = streams.to.entry(to).or_default();
+        stream.parked.retain(|(receipts, _)| receipts.until > Instant::now());
+        let is_overdue =
+            stream.unacknowledged.front().is_some_and(|sent| sent.at.elapsed() > CHECK_EVERY);
+        if (stream.in_sync_term != term || is_overdue)
+            && self.is_reachable(&self.members.view(), to)
+        {
+            self.mail.send(to, Lane::Writes, Message::Sent(last));
+        }
+    }
+
+    /// This node has lost the role, or has a new term. No member will count for its earlier commits any more.
+    pub(crate) fn end_term(&self) {
+        for (id, stream) in &mut self.state.outbox.0.lock().to {
+            stream.parked.drain(..).for_each(|(receipts, _)| receipts.set(*id, Receipt::Unknown));
+        }
+    }
+
+    pub(crate) fn note_ack(&self, from: NodeId, ack: Ack) {
+        let mut streams = self.state.outbox.0.lock();
+        let Some(stream) = streams.to.get_mut(&from).filter(|_| ack.last.life == self.mail.life)
+        else {
+            return;
+        };
+        let mut exceptions = ack.exceptions.into_iter().peekable();
+        while let Some(sent) = stream.pop_if(|it| it.receipts.commit.number <= ack.last.number) {
+            let Sent { receipts, at, .. } = sent;
+            let Commit { number, term, .. } = *receipts.commit;
+            if number <= ack.after {
+                stream.stats.note_failure(&PeerError::TimedOut);
+                self.note_missed(from, stream, receipts, (term == 0).then_some(Receipt::Unknown));
+                continue;
+            }
+            if number == ack.last.number {
+                stream.stats.replies.record(at.elapsed().saturating_sub(ack.delay));
+            }
+            let earlier = std::iter::from_fn(|| exceptions.next_if(|it| it.commit <= number));
+            let own: Vec<_> = earlier.filter(|it| it.commit == number).collect();
+            let refused: Vec<_> =
+                own.iter().filter(|it| it.reply.is_none()).map(|it| it.index).collect();
+            if !refused.is_empty() {
+                stream.stats.note_failure(&PeerError::Rejected(String::new()));
+            }
+            if term == 0 {
+                for index in refused {
+                    self.hint(from, &receipts, Some(index));
+                }
+                receipts.set(from, Receipt::Held(own));
+            } else if refused.is_empty() {
+                stream.park(receipts, own);
+            } else {
+                self.note_missed(from, stream, receipts, Some(Receipt::Unknown));
+            }
+        }
+        stream.in_sync_term = ack.in_sync_term;
+        let is_held =
+            |commit: &Commit| commit.term == ack.in_sync_term && commit.number <= ack.last.number;
+        for (receipts, exceptions) in stream.parked.extract_if(.., |(it, _)| is_held(&it.commit)) {
+            receipts.set(from, Receipt::Held(exceptions));
+        }
+    }
+
+    /// A peer lacks a commit. Without a receipt, clients wait for it to get in sync again.
+    fn note_missed(
+        &self,
+        peer: NodeId,
+        stream: &mut Stream,
+        receipts: Arc<Receipts>,
+        receipt: Option<Receipt>,
+    ) {
+        stream.in_sync_term = 0;
+        self.hint(peer, &receipts, None);
+        match receipt {
+            Some(receipt) => receipts.set(peer, receipt),
+            None => stream.park(receipts, Vec::new()),
+        }
+    }
+
+    /// Keeps a hint for one entry of a commit, or for all.
+    fn hint(&self, peer: NodeId, receipts: &Receipts, index: Option<usize>) {
+        let mut state = receipts.state.lock();
+        if !state.is_merged {
+            return state.hints.push((peer, index));
+        }
+        drop(state);
+        let entries = &receipts.commit.entries;
+        let missed = index.map_or(Some(&entries[..]), |index| entries.get(index..=index));
+        missed.into_iter().flatten().for_each(|write| self.handoff.note(peer, write.key.clone()));
+    }
+
+    /// A commit that was sent early is in the store now.
+    pub(super) fn note_merged(&self, receipts: &Receipts) {
+        let hints = {
+            let mut state = receipts.state.lock();
+            state.is_merged = true;
+            std::mem::take(&mut state.hints)
+        };
+        for (peer, index) in hints {
+            self.hint(peer, receipts, index);
+        }
+    }
+
+    /// Gives up on the commits that a peer does not acknowledge. Ends when none is on its way.
+    async fn watch_stream(self: Arc<Self>, peer: NodeId) {
+        loop {
+            tokio::time::sleep(CHECK_EVERY).await;
+            let mut streams = self.state.outbox.0.lock();
+            let stream = streams.to.entry(peer).or_default();
+            let is_gone = !self.is_reachable(&self.members.view(), peer);
+            while let Some(sent) = stream.pop_if(|it| is_gone || it.at.elapsed() >= it.timeout) {
+                stream.stats.note_failure(&PeerError::TimedOut);
+                self.note_missed(peer, stream, sent.receipts, Some(Receipt::Unknown));
+            }
+            stream.is_watched = !stream.unacknowledged.is_empty();
+            if !stream.is_watched {
+                return;
+            }
+        }
+    }
+}
+
+/// Divides messages among packets.
+fn chunks(messages: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
+    let mut bytes = 0;
+    messages.chunk_by(move |before, _| {
+        bytes += before.len();
+        bytes < 1 << 20 || {
+            bytes = 0;
+            false
+        }
+    })
+}

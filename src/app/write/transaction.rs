@@ -1,0 +1,395 @@
+//! `StoreTransaction`: what a batch of commands reads, and what it writes.
+//!
+//! Nothing is written until the commands have ended. Until then, reads see what this node holds, together with what was
+//! written here.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::app::hooks::chain::check_policy;
+use crate::app::replica::keyspace::Replacement;
+use crate::app::replica::replica::Replica;
+use crate::app::runtime::settings::RequestLimits;
+use crate::domain::data::counter::{Increment, NotCounted};
+use crate::domain::{
+    Content, Cursor, Entry, Found, Key, KeyHash, KeyPage, KeyType, KeyedEntry, MemoryLimit, OpKind,
+    Record, ShareId, Timestamp, Value, split_database,
+};
+use crate::ports::{CallerHooks, ClientError, Listing, Refusal, Transaction};
+
+use super::drafts::{Drafts, Needs};
+use super::key_locks::HeldKeys;
+use super::savepoint::Savepoint;
+
+/// The most that commands may write together, in bytes. Each member repeats its key, so this can be far more than was sent.
+const MAX_WRITTEN_BYTES: u64 = 2 << 30;
+
+/// In a member, each byte of its key beyond this length counts so many times. So a short command with a long key cannot take
+/// much memory.
+const LONG_KEY: (usize, usize) = (1_024, 32);
+
+/// Reads and writes of commands that happen at one moment.
+pub(super) struct StoreTransaction<'a, 'l> {
+    pub(super) replica: &'a Replica,
+    limits: RequestLimits,
+    pub(super) now: Timestamp,
+    /// `None` if it only reads.
+    locks: Option<&'a mut HeldKeys<'l>>,
+    /// What was written, in order.
+    pub(super) written: Vec<KeyedEntry>,
+    pub(super) drafts: Drafts,
+    /// Where the present command begins.
+    begun: usize,
+    /// The memory that it will take, and the length of its keys and values.
+    pub(super) written_bytes: (u64, u64),
+    pub(super) messages: Vec<Bytes>,
+    /// What can be undone, the innermost part last.
+    pub(super) parts: Vec<Savepoint>,
+    /// Whether the clock could not issue a version. Then the command has to be repeated.
+    lacks_versions: bool,
+    /// The hooks that apply to the present command, if it is a program. For other commands, they were asked before.
+    pub(super) hooks: Option<Arc<CallerHooks>>,
+    /// The keys that it has read and whether each existed, if hooks want to know.
+    reads: BTreeMap<Key, bool>,
+    /// The first refusal of a write that it was not told of yet.
+    veto: Option<ClientError>,
+}
+
+impl<'a, 'l> StoreTransaction<'a, 'l> {
+    pub(super) fn new(
+        replica: &'a Replica,
+        limits: RequestLimits,
+        locks: Option<&'a mut HeldKeys<'l>>,
+    ) -> Self {
+        Self {
+            replica,
+            limits,
+            now: replica.hlc.now(),
+            locks,
+            written: Vec::new(),
+            drafts: Drafts::default(),
+            begun: 0,
+            written_bytes: (0, 0),
+            messages: Vec::new(),
+            parts: Vec::new(),
+            lacks_versions: false,
+            hooks: None,
+            reads: BTreeMap::new(),
+            veto: None,
+        }
+    }
+
+    /// Ends a command. The next one sees what it has written. Returns the range of its entries, and the keys that it has read and
+    /// whether each existed, if hooks want to know.
+    pub(super) fn end_command(&mut self) -> (Range<usize>, Vec<(Key, bool)>) {
+        let begun = std::mem::replace(&mut self.begun, self.written.len());
+        (self.hooks, self.veto) = (None, None);
+        (begun..self.begun, std::mem::take(&mut self.reads).into_iter().collect())
+    }
+
+    /// Whether the present command has lacked a key or a version. Then it has to be undone, and to run in a later batch.
+    pub(super) fn must_repeat(&self) -> bool {
+        self.lacks_versions || self.locks.as_ref().is_some_and(|locks| locks.has_conflict)
+    }
+
+    /// Returns the entries, the records into which some of them are merged already, and the messages.
+    pub(super) fn finish(self) -> (Vec<KeyedEntry>, Vec<Replacement>, Vec<Bytes>) {
+        let replacements = self.drafts.finish(&self.written);
+        (self.written, replacements, self.messages)
+    }
+
+    fn lock(&mut self, key: &Key) {
+        if let Some(locks) = &mut self.locks {
+            locks.lock(key);
+        }
+    }
+
+    fn lock_all(&mut self) -> bool {
+        self.locks.as_mut().is_none_or(|locks| locks.lock_all())
+    }
+
+    /// Remembers it if the policy refuses this write.
+    fn note_write(&mut self, kind: OpKind, key: &Key, value: Option<&Value>) {
+        if let Some(hooks) = self.hooks.as_ref().filter(|_| self.veto.is_none()) {
+            self.veto = check_policy(&hooks.policy, kind, key, value).err();
+        }
+    }
+
+    fn draft(&mut self, key: &Key, needs: Needs<'_>) -> Option<Record> {
+        self.lock(key);
+        self.drafts.record(self.replica.store(), &self.written, key, needs)
+    }
+
+    /// The record of a key, good enough to read this key or member in it.
+    fn draft_of(&mut self, cell: &Key) -> Option<Record> {
+        self.draft(cell, if cell.is_part() { Needs::Member(cell) } else { Needs::All })
+    }
+
+    /// The record of a key, good enough to tell its type and its life.
+    fn draft_of_type(&mut self, key: &Key) -> Option<Record> {
+        let now = self.now;
+        self.draft(key, Needs::Type(&|record| record.count(now)))
+    }
+
+    /// Something new begins another life of a key in which nothing lives.
+    fn begin_life(&mut self, cell: &Key) {
+        let is_alive = |last: &KeyedEntry| last.key.is_part() && !last.entry.is_tombstone();
+        if self
+            .written
+            .last()
+            .is_some_and(|last| is_alive(last) && last.key.as_bytes() == cell.as_bytes())
+        {
+            return;
+        }
+        let Some(record) = self.draft_of_type(cell) else { return };
+        if let Some(lifetime) = record.life().next(self.now)
+            && record.key_type(self.now).is_none()
+        {
+            self.write(cell.whole(), Content::Live(lifetime));
+        }
+    }
+
+    /// Fails if too much was written.
+    fn check_length(&self) -> Result<(), Refusal> {
+        if self.written_bytes.1 > MAX_WRITTEN_BYTES { Err(Refusal::TooLong) } else { Ok(()) }
+    }
+
+    /// Writes an entry.
+    fn write(&mut self, key: Key, content: Content) {
+        self.lock(&key);
+        let Some(version) = self.replica.hlc.stamp_at(self.now) else {
+            self.lacks_versions = true;
+            return;
+        };
+        self.written_bytes.0 += content.memory_bytes(&key) as u64;
+        let write = KeyedEntry::new(key, Entry { version, content });
+        let repeated = if write.key.is_part() { write.key.as_bytes().len() } else { 0 };
+        self.written_bytes.1 +=
+            (write.payload_bytes() + repeated.saturating_sub(LONG_KEY.0) * LONG_KEY.1) as u64;
+        let (len, part) = (self.written.len(), self.parts.last_mut());
+        let is_in_command = self.written.len() > self.begun;
+        match self.written.last_mut().filter(|_| is_in_command) {
+            // Nobody needs the one before.
+            Some(last) if last.key == write.key && last.entry.part() == write.entry.part() => {
+                let was = std::mem::replace(last, write);
+                if let Some(part) = part.filter(|part| part.written == len) {
+                    part.replaced.get_or_insert(was);
+                }
+                self.drafts.forget_from(self.written.len() - 1);
+            }
+            _ => self.written.push(write),
+        }
+    }
+
+    /// When this command wrote last.
+    pub(super) fn last_written(&self) -> Option<Timestamp> {
+        Some(self.written.get(self.begun..)?.last()?.entry.version.timestamp)
+    }
+
+    /// The time when something expires that lives this long from now on.
+    pub(super) fn time_after(&self, ttl: Duration) -> Timestamp {
+        self.replica.hlc.time_after(ttl)
+    }
+
+    /// Refuses a call for the value of a key that has members, and a call for a member of a key that has a value, or
+    /// members of another kind.
+    pub(super) fn check_type(
+        &mut self,
+        cell: &Key,
+        members: Option<KeyType>,
+    ) -> Result<(), Refusal> {
+        let is_right = match self.key_type(&cell.whole()) {
+            None => true,
+            Some(KeyType::Value) => !cell.is_part(),
+            Some(found) => cell.is_part() && members.is_none_or(|members| members == found),
+        };
+        if is_right { Ok(()) } else { Err(Refusal::WrongType) }
+    }
+
+    fn used_memory(&self) -> u64 {
+        self.replica.store().stats().memory_bytes.saturating_add(self.written_bytes.0)
+    }
+
+    fn check_growth(&self, key: &Key, content: &Content) -> Result<(), ClientError> {
+        self.check_length()?;
+        let limit = self.limits.max_memory;
+        if limit == MemoryLimit::NONE {
+            return Ok(());
+        }
+        let used = self.used_memory();
+        let checked = limit.check_growth(used, key, None, content).or_else(|_| {
+            // It may replace something longer.
+            limit.check_growth(used, key, self.replica.read(key).own.as_ref(), content)
+        });
+        checked.map_err(|full| ClientError::MemoryFull { max_memory: full.limit_bytes })
+    }
+}
+
+impl Transaction for StoreTransaction<'_, '_> {
+    fn begin(&mut self) {
+        self.begin_savepoint();
+    }
+
+    fn end(&mut self, is_kept: bool) {
+        self.end_savepoint(is_kept);
+    }
+
+    fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    fn has_hooks(&self) -> bool {
+        self.hooks.as_deref().is_some_and(|hooks| *hooks != CallerHooks::default())
+    }
+
+    fn declare(&mut self, kind: OpKind, key: &Key) -> Result<(), ClientError> {
+        let Some(hooks) = &self.hooks else { return Ok(()) };
+        check_policy(&hooks.policy, kind, key, None)?;
+        if kind == OpKind::Get && (hooks.watches_reads || !hooks.vetoers.is_empty()) {
+            let is_found = self.key_type(key).is_some();
+            *self.reads.entry(key.clone()).or_default() |= is_found;
+        }
+        Ok(())
+    }
+
+    fn check_writes(&mut self) -> Result<(), ClientError> {
+        self.veto.take().map_or(Ok(()), Err)
+    }
+
+    fn record(&mut self, key: &Key) -> Option<Record> {
+        self.draft(key, Needs::All)
+    }
+
+    fn get(&mut self, cell: &Key) -> Option<Found> {
+        self.draft_of(cell)?.found(cell.member(), self.now)
+    }
+
+    fn key_type(&mut self, key: &Key) -> Option<KeyType> {
+        self.draft_of_type(key)?.key_type(self.now)
+    }
+
+    fn expires(&mut self, key: &Key) -> Option<Timestamp> {
+        self.draft_of_type(key)?.expires(self.now)
+    }
+
+    fn horizon(&self) -> Timestamp {
+        self.replica.horizon()
+    }
+
+    fn count_keys(&mut self, database: u32) -> u64 {
+        self.lock_all();
+        self.replica.count_expired();
+        let growth =
+            self.drafts.key_growth(self.replica.store(), &self.written, database, self.now);
+        self.replica.store().keys_of(database).saturating_add_signed(growth)
+    }
+
+    fn longest_value(&self) -> usize {
+        self.limits.redis_max_value_bytes
+    }
+
+    fn written(&self) -> usize {
+        self.written.len()
+    }
+
+    fn random_place(&self, database: u32, random: u64) -> Cursor {
+        self.replica.store().random_place(database, random)
+    }
+
+    fn list(&mut self, database: Option<u32>, listing: &Listing) -> KeyPage {
+        if !self.lock_all() {
+            return KeyPage::default();
+        }
+        let Listing { prefix, from, limit } = listing;
+        let mut page = self.replica.store().list(database, *from, prefix, *limit, self.now);
+        if self.written.is_empty() {
+            return page;
+        }
+        let mut written = self.drafts.keys(&self.written);
+        written.retain(|key| {
+            let place = Cursor::of(KeyHash::of(key));
+            let is_on_page = place >= *from && page.next.is_none_or(|next| place < next);
+            is_on_page
+                && key.as_bytes().starts_with(prefix)
+                && database.is_none_or(|only| split_database(key.as_bytes()).0 == only)
+        });
+        page.keys.extend(written);
+        page.keys.sort_by_cached_key(|key| (KeyHash::of(key), key.clone()));
+        page.keys.dedup();
+        page.keys.retain(|key| self.key_type(key).is_some());
+        page
+    }
+
+    fn set(&mut self, cell: &Key, value: Value) -> Result<(), ClientError> {
+        let bytes = value.as_bytes().len().max(cell.member().map_or(0, <[u8]>::len));
+        let max_bytes = self.longest_value();
+        // Other commands were checked at the node that the client has called.
+        if bytes > max_bytes && self.hooks.is_some() {
+            return Err(ClientError::TooLarge { bytes, max_bytes });
+        }
+        self.note_write(OpKind::Add, cell, Some(&value));
+        let content = Content::Live(value);
+        self.check_growth(cell, &content)?;
+        if cell.is_part() {
+            self.begin_life(cell);
+        }
+        self.write(cell.clone(), content);
+        Ok(())
+    }
+
+    fn remove(&mut self, cell: &Key) {
+        self.note_write(OpKind::Remove, cell, None);
+        match self.check_length() {
+            Ok(()) => self.write(cell.clone(), Content::Tombstone),
+            Err(too_long) => self.veto = Some(too_long.into()),
+        }
+    }
+
+    fn increment(&mut self, cell: &Key, by: i64) -> Result<i64, ClientError> {
+        self.note_write(OpKind::Increment, cell, None);
+        let (now, node) = (self.now, self.replica.hlc.node());
+        let record = self.draft_of(cell);
+        let epoch = self.replica.hlc.counter_epoch(now);
+        self.lacks_versions |= epoch.is_none();
+        let increment =
+            Increment::of(record.as_ref(), cell.member(), by, (node, epoch.unwrap_or(now)), now);
+        let Increment { total, is_new, share, sum } = increment.map_err(|error| match error {
+            NotCounted::NotANumber => Refusal::NotANumber,
+            NotCounted::OutOfRange => Refusal::OutOfRange,
+        })?;
+        let content = Content::Live(Value::sum(sum));
+        self.check_growth(cell, &content)?;
+        if is_new && record.is_some() {
+            self.begin_life(cell);
+        }
+        let begin = || Some(ShareId { node, begun: self.replica.hlc.stamp_at(now)?.timestamp });
+        match share.or_else(begin) {
+            Some(share) => self.write(cell.with_share(share), content),
+            None => self.lacks_versions = true,
+        }
+        Ok(total)
+    }
+
+    fn expire(&mut self, key: &Key, until: Option<Timestamp>) {
+        self.note_write(OpKind::Expire, key, None);
+        let Some(record) = self.draft_of_type(key) else { return };
+        let lifetime = record.lifetime(until, self.now, self.replica.horizon());
+        self.write(key.clone(), Content::Live(lifetime));
+    }
+
+    fn publish(&mut self, message: Bytes) {
+        self.messages.push(message);
+    }
+
+    fn check_room(&self) -> Result<(), ClientError> {
+        let used = self.used_memory();
+        match self.limits.max_memory.as_bytes() {
+            Some(max_memory) if used >= max_memory => Err(ClientError::MemoryFull { max_memory }),
+            _ => Ok(()),
+        }
+    }
+}

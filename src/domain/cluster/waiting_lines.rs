@@ -1,0 +1,208 @@
+//! `WaitingLines`: clients that wait to take something from a key, in the order in which they came.
+//!
+//! The home node keeps the lines of all nodes. In each line, one client at a time has its turn: it is woken, and tries its
+//! command again. Then the turn passes on, as long as the key exists.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use crate::domain::{Key, NodeId, Timestamp};
+
+/// A client that waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ticket {
+    /// The node that it is connected to.
+    pub node: NodeId,
+    /// Its number there.
+    pub id: u64,
+}
+
+/// The lines, by key. Methods return the clients to wake. `lives` tells whether a key exists.
+#[derive(Debug, Default)]
+pub struct WaitingLines {
+    lines: BTreeMap<Key, VecDeque<Ticket>>,
+    places: BTreeMap<Ticket, Place>,
+    turns: BTreeMap<Key, Turn>,
+}
+
+#[derive(Debug)]
+struct Place {
+    keys: Vec<Key>,
+    since: Timestamp,
+    renewed: Duration,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Turn {
+    ticket: Ticket,
+    began: Duration,
+    /// Whether the key has changed since. Then the next turn begins at the front.
+    is_outdated: bool,
+}
+
+impl WaitingLines {
+    /// How often a client has to renew its place. It loses it after three times as long.
+    pub const RENEWED_EVERY: Duration = Duration::from_secs(1);
+
+    /// How long a turn lasts at most, for example if the node of the client is paused.
+    const LONGEST_TURN: Duration = Duration::from_millis(250);
+
+    /// How many clients wait.
+    pub fn count(&self) -> usize {
+        self.places.len()
+    }
+
+    /// A client that has waited since this time takes its place, or renews it. One that comes from an earlier home node keeps
+    /// its rank. It may have missed a change.
+    pub fn hold(
+        &mut self,
+        (ticket, since, is_renewal): (Ticket, Timestamp, bool),
+        keys: &[Key],
+        now: Duration,
+        lives: impl Fn(&Key) -> bool,
+    ) -> Vec<Ticket> {
+        let place = Place { keys: keys.to_vec(), since, renewed: now };
+        if self.places.insert(ticket, place).is_none() {
+            for key in keys {
+                let line = self.lines.entry(key.clone()).or_default();
+                let is_later =
+                    |other: &&Ticket| self.places.get(other).is_some_and(|it| it.since > since);
+                let later =
+                    if is_renewal { line.iter().rev().take_while(is_later).count() } else { 0 };
+                line.insert(line.len() - later, ticket);
+            }
+        }
+        let missed = keys.iter().filter(|key| is_renewal && !self.turns.contains_key(key));
+        let missed: Vec<_> = missed.collect();
+        missed.into_iter().filter_map(|key| self.begin_turn(key, 0, now, &lives)).collect()
+    }
+
+    /// A key has changed.
+    pub fn note(
+        &mut self,
+        key: &Key,
+        now: Duration,
+        lives: impl Fn(&Key) -> bool,
+    ) -> Option<Ticket> {
+        let Some(turn) = self.turns.get_mut(key) else {
+            return self.begin_turn(key, 0, now, &lives);
+        };
+        turn.is_outdated = true;
+        None
+    }
+
+    /// A client has tried its command. It waits on, or leaves.
+    pub fn pass(
+        &mut self,
+        ticket: Ticket,
+        leaves: bool,
+        now: Duration,
+        lives: impl Fn(&Key) -> bool,
+    ) -> Vec<Ticket> {
+        let keys = self.places.get(&ticket).map(|place| place.keys.clone()).unwrap_or_default();
+        let mut woken = Vec::new();
+        for key in &keys {
+            let Some(line) = self.lines.get_mut(key) else { continue };
+            let Some(place) = line.iter().position(|other| *other == ticket) else { continue };
+            if leaves && line.remove(place).is_some() && line.is_empty() {
+                self.lines.remove(key);
+            }
+            if let Some(turn) = self.turns.get(key).copied().filter(|turn| turn.ticket == ticket) {
+                self.turns.remove(key);
+                let next = if turn.is_outdated { 0 } else { place + usize::from(!leaves) };
+                woken.extend(self.begin_turn(key, next, now, &lives));
+            }
+        }
+        if leaves {
+            self.places.remove(&ticket);
+        }
+        woken
+    }
+
+    /// Ends turns that take too long, and drops the places that were not renewed.
+    pub fn expire(&mut self, now: Duration, lives: impl Fn(&Key) -> bool) -> Vec<Ticket> {
+        let slow = self.turns.values_mut().filter(|turn| now >= turn.began + Self::LONGEST_TURN);
+        let mut ended = Vec::new();
+        for turn in slow {
+            turn.is_outdated = false;
+            ended.push((turn.ticket, false));
+        }
+        let gone = self.places.iter().filter(|(_, it)| now >= it.renewed + 3 * Self::RENEWED_EVERY);
+        ended.extend(gone.map(|(ticket, _)| (*ticket, true)));
+        ended
+            .into_iter()
+            .flat_map(|(ticket, leaves)| self.pass(ticket, leaves, now, &lives))
+            .collect()
+    }
+
+    fn begin_turn(
+        &mut self,
+        key: &Key,
+        place: usize,
+        began: Duration,
+        lives: &impl Fn(&Key) -> bool,
+    ) -> Option<Ticket> {
+        let ticket = *self.lines.get(key)?.get(place).filter(|_| lives(key))?;
+        self.turns.insert(key.clone(), Turn { ticket, began, is_outdated: false });
+        Some(ticket)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Duration = Duration::ZERO;
+
+    const fn ticket(id: u64) -> Ticket {
+        Ticket { node: NodeId::new(id % 2), id }
+    }
+
+    fn lines(ids: &[u64], is_renewal: bool) -> (WaitingLines, Key) {
+        let (mut lines, keys) = (WaitingLines::default(), [Key::new("q").unwrap()]);
+        for id in ids {
+            lines
+                .hold((ticket(*id), Timestamp::from_nanos(*id), is_renewal), &keys, NOW, |_| false);
+        }
+        (lines, keys[0].clone())
+    }
+
+    #[test]
+    fn clients_are_woken_one_by_one_as_long_as_the_key_exists() {
+        let (mut lines, key) = lines(&[3, 1, 2], false);
+        assert_eq!(lines.note(&key, NOW, |_| true), Some(ticket(3)));
+        assert_eq!(lines.note(&key, NOW, |_| true), None);
+        assert_eq!(lines.pass(ticket(3), true, NOW, |_| true), [ticket(1)]);
+        assert_eq!(lines.pass(ticket(1), true, NOW, |_| false), []);
+        assert_eq!(lines.note(&key, NOW, |_| true), Some(ticket(2)));
+        assert_eq!(lines.pass(ticket(2), true, NOW, |_| true), []);
+        assert!(lines.count() == 0 && lines.lines.is_empty() && lines.turns.is_empty());
+    }
+
+    #[test]
+    fn a_client_that_finds_nothing_gets_another_turn_only_after_a_change() {
+        let (mut lines, key) = lines(&[1, 2], false);
+        lines.note(&key, NOW, |_| true);
+        lines.note(&key, NOW, |_| true);
+        assert_eq!(lines.pass(ticket(1), false, NOW, |_| true), [ticket(1)]);
+        assert_eq!(lines.pass(ticket(1), false, NOW, |_| true), [ticket(2)]);
+        assert_eq!(lines.pass(ticket(2), false, NOW, |_| true), []);
+    }
+
+    #[test]
+    fn the_order_survives_a_failover_and_a_missed_change_is_made_up_for() {
+        let (mut lines, key) = lines(&[3, 1, 2], true);
+        let again = (ticket(2), Timestamp::from_nanos(2), true);
+        assert_eq!(lines.hold(again, &[key], NOW, |_| true), [ticket(1)]);
+    }
+
+    #[test]
+    fn a_silent_client_holds_nobody_up_for_long() {
+        let (mut lines, key) = lines(&[1, 2], false);
+        lines.note(&key, NOW, |_| true);
+        assert_eq!(lines.expire(WaitingLines::LONGEST_TURN / 2, |_| true), []);
+        assert_eq!(lines.expire(WaitingLines::LONGEST_TURN, |_| true), [ticket(2)]);
+        lines.expire(3 * WaitingLines::RENEWED_EVERY, |_| true);
+        assert!(lines.count() == 0 && lines.lines.is_empty() && lines.turns.is_empty());
+    }
+}

@@ -1,0 +1,892 @@
+//! A model of two to five nodes that choose their home node with the real [`HomeRole`].
+//!
+//! Links are cut in one or both directions. Nodes pause, crash and hand the role over. Comparisons and saves of the term can
+//! be slow, and clocks are up to 500 ms apart. The home node keeps taking two numbers: one from a register, one from a counter
+//! with shares. With majority quorums, no acknowledged number may repeat or be missing. With any quorum, all members must
+//! hear one working home node after the faults.
+//!
+//! Pairs of faults on three nodes are enumerated. Their timing and longer sequences are random. The model has no
+//! changes of membership, power cuts, reads, forwarded calls, or full disks and queues. Times are milliseconds.
+//!
+//! `LALLY_TEST_MODEL=40000 cargo test --release --test it -- model::home_role` runs more seeds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use lally::domain::{
+    Health, Home, HomeRole, NodeId, Position, Reason, Received, RoleAction, RoleMessage, Situation,
+    Timestamp,
+};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+
+const FAILOVER_TIMEOUT: u64 = 1000;
+const MAX_DRIFT: u64 = 500;
+const COMPARE_TIMEOUT: u64 = 3000;
+const CALL_INTERVAL: u64 = 70;
+const REPAIR_INTERVAL: u64 = 1500;
+/// How long a cluster may need to recover after the last fault.
+const RECOVERY: u64 = 8000;
+
+const REPEATED: Violation = "a number was handed out twice";
+const MISSING: Violation = "an acknowledged write is missing";
+const SHARED_TERM: Violation = "two nodes ran commands in one term";
+const TWO_HOMES: Violation = "there are two home nodes";
+const NO_HOME: Violation = "not all members hear one working home node";
+const LONE_WINNER: Violation = "the node that was cut off took the role";
+
+type Violation = &'static str;
+type Outcome<T = ()> = Result<T, Violation>;
+type Scenario = fn(&mut World) -> Outcome;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Quorum {
+    One,
+    Majority,
+}
+
+/// A rule that the caller of [`HomeRole`] breaks on purpose, to show that the model notices.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Sabotage {
+    SkipCatchUp,
+    IgnoreDrift,
+    DropRelayed,
+    HideSizes,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Cut {
+    Silent,
+    /// Both ends see their connection close.
+    Refused,
+    Outgoing,
+    Incoming,
+}
+
+const CUTS: [Cut; 4] = [Cut::Silent, Cut::Refused, Cut::Outgoing, Cut::Incoming];
+
+#[derive(Debug, Clone)]
+enum Fault {
+    Link(usize, usize, Cut),
+    /// Cuts these nodes off from the others, and repairs all other links.
+    Split(Vec<usize>, Cut),
+    Heal,
+    /// A node and a duration.
+    Pause(usize, u64),
+    /// A node and its downtime.
+    Crash(usize, u64),
+    /// A node and its heir.
+    HandOver(usize, usize),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    Register,
+    /// The share of the counter that a node has in a term.
+    Share(usize, u64),
+}
+
+/// The greater entry wins a merge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Entry {
+    stamp: Timestamp,
+    writer: usize,
+    value: u64,
+}
+
+type Data = BTreeMap<Key, Entry>;
+
+/// The values of the register and the counter.
+type Numbers = [u64; 2];
+
+/// Why a node fetches the data of another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pull {
+    /// It has won this term.
+    CatchUp(u64),
+    /// It wants to be in sync with this home node, after this gap.
+    Sync(Home, Position),
+}
+
+#[derive(Debug, Clone)]
+enum Message {
+    Role(RoleMessage),
+    Commit(Position, Data),
+    /// The last commit of the sender. It follows each heartbeat.
+    Sent(Position),
+    /// The sender is in sync in this term, up to this commit.
+    Ack(u64, Position),
+    /// A request for all data, with its id.
+    Pull(u64),
+    Pulled(u64, Data),
+    Repair(Data),
+}
+
+#[derive(Debug, Clone)]
+enum Event {
+    Receive { from: usize, relay: Option<usize>, message: Message },
+    Forward { from: usize, to: usize, message: Message },
+    Reply(usize, Message),
+    Closed(usize),
+    PullFailed(u64),
+    Saved(u64),
+    Tick,
+    Call,
+    Repair,
+    Restart,
+}
+
+/// A call whose quorum is pending.
+struct Waiting {
+    commit: u64,
+    numbers: Numbers,
+    holders: BTreeSet<usize>,
+}
+
+/// What a crash leaves.
+#[derive(Default)]
+struct Node {
+    skew: u64,
+    life: u64,
+    saved_term: u64,
+    data: Data,
+    last_stamp: Timestamp,
+    process: Process,
+}
+
+/// What a crash destroys.
+#[derive(Default)]
+struct Process {
+    /// `None` while the node is down.
+    role: Option<HomeRole>,
+    paused_until: u64,
+    next_tick: Option<u64>,
+    is_saving: bool,
+    commits: u64,
+    received: BTreeMap<usize, Received>,
+    pulls: BTreeMap<u64, (usize, Pull)>,
+    /// The home node that it has compared with, and the last gap before that began.
+    fetched: Option<(Home, Position)>,
+    waiting: Vec<Waiting>,
+}
+
+impl Process {
+    fn home(&self) -> Option<Home> {
+        self.role.as_ref()?.home()
+    }
+
+    fn counts_for(&self) -> Option<Home> {
+        self.role.as_ref()?.counts_for()
+    }
+
+    fn is_ready(&self) -> bool {
+        self.role.as_ref().is_some_and(HomeRole::is_ready)
+    }
+
+    fn relay_to(&self, to: usize) -> Option<usize> {
+        self.role.as_ref()?.routes().find(|route| route.0 == id(to)).map(|route| index(route.1))
+    }
+
+    fn in_sync_with(&self) -> Option<Home> {
+        let (home, gap) = self.fetched?;
+        (self.received.get(&index(home.node))?.gap() == gap).then_some(home)
+    }
+}
+
+struct World {
+    random: StdRng,
+    majority: Option<usize>,
+    sabotage: Option<Sabotage>,
+    nodes: Vec<Node>,
+    now: u64,
+    /// By time and serial number. Each event is for one life of one node.
+    events: BTreeMap<(u64, u64), (usize, u64, Event)>,
+    serial: u64,
+    cuts: BTreeSet<(usize, usize)>,
+    /// When the last message on each link arrives. Links keep the order.
+    arrivals: BTreeMap<(usize, usize), u64>,
+    /// The probability that a comparison or a save is slow.
+    slowness: f64,
+    allows_two_homes: bool,
+    acknowledged: [BTreeSet<u64>; 2],
+    acknowledged_at: u64,
+    /// Who ran commands in each term.
+    writers: BTreeMap<u64, usize>,
+    violation: Option<Violation>,
+    story: Vec<String>,
+}
+
+impl World {
+    fn new(seed: u64, size: usize, quorum: Quorum, sabotage: Option<Sabotage>) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut skew =
+            || [0, MAX_DRIFT, random.random_range(0..MAX_DRIFT)][random.random_range(0..3)];
+        let nodes = (0..size).map(|_| Node { skew: skew(), ..Node::default() }).collect();
+        let mut world = Self {
+            random,
+            majority: (quorum == Quorum::Majority).then_some(size / 2 + 1),
+            sabotage,
+            nodes,
+            now: 0,
+            events: BTreeMap::new(),
+            serial: 0,
+            cuts: BTreeSet::new(),
+            arrivals: BTreeMap::new(),
+            slowness: 0.0,
+            allows_two_homes: true,
+            acknowledged: Default::default(),
+            acknowledged_at: 0,
+            writers: BTreeMap::new(),
+            violation: None,
+            story: Vec::new(),
+        };
+        (0..size).for_each(|me| world.start(me));
+        world
+    }
+
+    /// Runs the scenario on a working cluster, and then ends all faults. An error tells the story.
+    fn play(
+        mut self,
+        scenario: impl FnOnce(&mut Self) -> Outcome,
+    ) -> Result<(), (Violation, String)> {
+        let outcome =
+            self.recover().and_then(|_| scenario(&mut self)).and_then(|()| self.recover());
+        outcome.map(drop).map_err(|violation| (violation, self.story.join("\n")))
+    }
+
+    fn run(&mut self, duration: u64) -> Outcome {
+        let end = self.now + duration;
+        while let Some(next) = self.events.first_entry().filter(|next| next.key().0 < end) {
+            let ((at, _), (me, life, event)) = next.remove_entry();
+            self.now = at;
+            let node = &self.nodes[me];
+            if node.life != life {
+                continue;
+            }
+            if node.process.paused_until > at {
+                self.schedule(me, node.process.paused_until - at, event);
+            } else if node.process.role.is_some() || matches!(event, Event::Restart) {
+                self.handle(me, event);
+            }
+            if !self.allows_two_homes && self.homes().count() > 1 {
+                self.violation = Some(TWO_HOMES);
+            }
+            self.violation.map_or(Ok(()), Err)?;
+        }
+        self.now = end;
+        Ok(())
+    }
+
+    /// Repairs all links, and waits until a home node acknowledges writes and all members hear it.
+    fn recover(&mut self) -> Outcome<usize> {
+        self.inject(&Fault::Heal);
+        self.slowness = 0.0;
+        let healed = self.now;
+        while self.now < healed + RECOVERY {
+            self.run(CALL_INTERVAL)?;
+            if let (Ok(home), true) = (self.working_home(), self.acknowledged_at > healed) {
+                let has = numbers(&self.nodes[home].data);
+                let is_missing = (0..2).any(|at| self.acknowledged[at].last() > Some(&has[at]));
+                return if is_missing { Err(MISSING) } else { Ok(home) };
+            }
+        }
+        Err(NO_HOME)
+    }
+
+    fn working_home(&self) -> Outcome<usize> {
+        let home = self.nodes[0].process.home().ok_or(NO_HOME)?;
+        let hears = |Node { process, .. }: &Node| {
+            process.counts_for() == Some(home)
+                && process.is_ready()
+                && process.paused_until <= self.now
+        };
+        let works = self.nodes.iter().all(hears) && self.now < self.acknowledged_at + 500;
+        works.then_some(index(home.node)).ok_or(NO_HOME)
+    }
+
+    fn is_home(&self, me: usize) -> bool {
+        self.nodes[me].process.home().is_some_and(|home| home.node == id(me))
+    }
+
+    fn homes(&self) -> impl Iterator<Item = usize> {
+        (0..self.nodes.len()).filter(|me| self.is_home(*me))
+    }
+
+    fn others(&self, me: usize) -> impl Iterator<Item = usize> + use<> {
+        (0..self.nodes.len()).filter(move |other| *other != me)
+    }
+
+    fn draw_other(&mut self, me: usize) -> usize {
+        (me + self.random.random_range(1..self.nodes.len())) % self.nodes.len()
+    }
+
+    fn draw_delay(&mut self, usual: u64, slow: u64) -> u64 {
+        let longest = if self.random.random_bool(self.slowness) { slow } else { usual };
+        self.random.random_range(1..longest)
+    }
+
+    /// Most faults hit a home node.
+    fn draw_fault(&mut self) -> Fault {
+        let homes: Vec<_> = self.homes().collect();
+        let home = homes.choose(&mut self.random).copied().filter(|_| self.random.random_bool(0.7));
+        let node = home.unwrap_or_else(|| self.random.random_range(0..self.nodes.len()));
+        let (other, cut) = (self.draw_other(node), *CUTS.choose(&mut self.random).unwrap());
+        match self.random.random_range(0..10) {
+            0 => Fault::Link(node, other, cut),
+            1 => Fault::Split(vec![node], cut),
+            2 | 3 => Fault::Split(vec![node, other], cut),
+            4 => Fault::Pause(node, self.random.random_range(50..2500)),
+            5 => Fault::Crash(node, *[30, 300, 2500].choose(&mut self.random).unwrap()),
+            6 => Fault::HandOver(node, other),
+            _ => Fault::Heal,
+        }
+    }
+
+    fn inject(&mut self, fault: &Fault) {
+        self.story.push(format!("{:>6} {fault:?}", self.now));
+        let is_running = |me: usize| {
+            let process = &self.nodes[me].process;
+            process.role.is_some() && process.paused_until <= self.now
+        };
+        match *fault {
+            Fault::Link(a, b, cut) => self.cut(a, b, cut),
+            Fault::Split(ref side, cut) => {
+                self.cuts.clear();
+                for b in (0..self.nodes.len()).filter(|b| !side.contains(b)) {
+                    for a in side {
+                        self.cut(*a, b, cut);
+                    }
+                }
+            }
+            Fault::Heal => self.cuts.clear(),
+            Fault::Pause(me, duration) if is_running(me) => {
+                self.nodes[me].process.paused_until = self.now + duration;
+            }
+            Fault::Crash(me, downtime) if self.nodes[me].process.role.is_some() => {
+                self.nodes[me].process = Process::default();
+                self.others(me).for_each(|to| self.transmit(me, to, Event::Closed(me)));
+                self.schedule(me, downtime, Event::Restart);
+            }
+            Fault::HandOver(me, heir) if is_running(me) => self.step(me, |role, s| {
+                if role.heirs(s).contains(&id(heir)) {
+                    role.resign(s, Reason::Requested, Some(id(heir)));
+                }
+            }),
+            Fault::Pause(..) | Fault::Crash(..) | Fault::HandOver(..) => {}
+        }
+    }
+
+    fn cut(&mut self, a: usize, b: usize, cut: Cut) {
+        if cut == Cut::Refused {
+            self.transmit(a, b, Event::Closed(a));
+            self.transmit(b, a, Event::Closed(b));
+        }
+        self.cuts.extend((cut != Cut::Incoming).then_some((a, b)));
+        self.cuts.extend((cut != Cut::Outgoing).then_some((b, a)));
+    }
+
+    fn schedule(&mut self, me: usize, delay: u64, event: Event) {
+        self.serial += 1;
+        self.events.insert((self.now + delay, self.serial), (me, self.nodes[me].life, event));
+    }
+
+    fn transmit(&mut self, from: usize, to: usize, event: Event) {
+        if !self.cuts.contains(&(from, to)) {
+            let last = self.arrivals.entry((from, to)).or_default();
+            *last = (self.now + self.random.random_range(1..15)).max(*last);
+            let delay = *last - self.now;
+            self.schedule(to, delay, event);
+        }
+    }
+
+    fn post(&mut self, from: usize, to: usize, relay: Option<usize>, message: Message) {
+        match relay {
+            Some(_) if self.sabotage == Some(Sabotage::DropRelayed) => {}
+            Some(relay) => self.transmit(from, relay, Event::Forward { from, to, message }),
+            None => self.transmit(from, to, Event::Receive { from, relay, message }),
+        }
+    }
+
+    /// Sends through the relay, if there is one.
+    fn send(&mut self, from: usize, to: usize, message: Message) {
+        self.post(from, to, self.nodes[from].process.relay_to(to), message);
+    }
+
+    fn start(&mut self, me: usize) {
+        let drift = if self.sabotage == Some(Sabotage::IgnoreDrift) { 0 } else { MAX_DRIFT };
+        let [timeout, drift] = [FAILOVER_TIMEOUT, drift].map(Duration::from_millis);
+        self.nodes[me].life += 1;
+        self.nodes[me].process.role =
+            Some(HomeRole::new(id(me), timeout, drift, &self.situation(me)));
+        for (interval, event) in [(CALL_INTERVAL, Event::Call), (REPAIR_INTERVAL, Event::Repair)] {
+            let delay = self.random.random_range(0..interval);
+            self.schedule(me, delay, event);
+        }
+        self.step(me, HomeRole::tick);
+    }
+
+    fn situation(&self, me: usize) -> Situation {
+        let node = &self.nodes[me];
+        let peers: Vec<_> = self.others(me).map(id).collect();
+        Situation {
+            now: Duration::from_millis(self.now),
+            clock: Timestamp::from_nanos((self.now + node.skew) * 1_000_000),
+            last_stamp: node.last_stamp,
+            voters: peers.clone(),
+            peers,
+            is_joined: true,
+            majority: self.majority,
+            health: Health::Good,
+            in_sync_with: node.process.in_sync_with(),
+            saved_term: node.saved_term,
+            is_busy: node.process.is_ready(),
+        }
+    }
+
+    /// Passes an event to the role and carries out what follows, as `WritePath::step_role` does.
+    fn step(&mut self, me: usize, event: impl FnOnce(&mut HomeRole, &Situation)) {
+        let situation = self.situation(me);
+        let process = &mut self.nodes[me].process;
+        let role = process.role.as_mut().unwrap();
+        event(role, &situation);
+        let (actions, term) = (role.take_actions(), role.term());
+        let pause = u64::try_from(role.pause(&situation).as_millis()).unwrap().max(1);
+        if process.next_tick.is_none_or(|planned| self.now + pause < planned) {
+            process.next_tick = Some(self.now + pause);
+            self.schedule(me, pause, Event::Tick);
+        }
+        if term > situation.saved_term && !self.nodes[me].process.is_saving {
+            self.nodes[me].process.is_saving = true;
+            let delay = self.draw_delay(20, 500);
+            self.schedule(me, delay, Event::Saved(term));
+        }
+        for action in actions {
+            self.act(me, action);
+        }
+    }
+
+    fn act(&mut self, me: usize, action: RoleAction) {
+        match action {
+            RoleAction::Send { to, relay, mut message } => {
+                if self.sabotage == Some(Sabotage::HideSizes)
+                    && let RoleMessage::Beat(beat) = &mut message
+                {
+                    beat.size = 9;
+                }
+                self.post(me, index(to), relay.map(index), Message::Role(message));
+                if let (RoleMessage::Beat(_), None) = (message, relay) {
+                    self.send(me, index(to), Message::Sent(self.position(me)));
+                }
+            }
+            RoleAction::CatchUp(member, term) => self.pull(me, index(member), Pull::CatchUp(term)),
+            RoleAction::Changed(home, reason) => {
+                self.nodes[me].process.waiting.clear();
+                let home = home.map(|home| (index(home.node), home.term));
+                self.story.push(format!(
+                    "{:>6}   node {me}: home and term {home:?}, {reason:?}",
+                    self.now
+                ));
+            }
+        }
+    }
+
+    fn handle(&mut self, me: usize, event: Event) {
+        let node = &mut self.nodes[me];
+        match event {
+            Event::Receive { from, relay, message } => self.receive(me, from, relay, message),
+            Event::Forward { from, to, message } => {
+                self.transmit(me, to, Event::Receive { from, relay: Some(me), message });
+            }
+            Event::Reply(to, message) => self.post(me, to, None, message),
+            Event::Closed(member) => self.step(me, |role, s| role.closed(s, id(member))),
+            Event::PullFailed(pull) => self.finish_pull(me, pull, false),
+            Event::Saved(term) => {
+                (node.saved_term, node.process.is_saving) = (term, false);
+                self.step(me, HomeRole::tick);
+            }
+            Event::Tick => {
+                if node.process.next_tick.take_if(|planned| *planned <= self.now).is_some() {
+                    self.step(me, HomeRole::tick);
+                }
+            }
+            Event::Call => {
+                self.call(me);
+                self.schedule(me, CALL_INTERVAL, event);
+            }
+            Event::Repair => {
+                let (message, to) = (Message::Repair(node.data.clone()), self.draw_other(me));
+                self.post(me, to, None, message);
+                self.schedule(me, REPAIR_INTERVAL, event);
+            }
+            Event::Restart => self.start(me),
+        }
+    }
+
+    fn receive(&mut self, me: usize, from: usize, relay: Option<usize>, message: Message) {
+        let received = &mut self.nodes[me].process.received;
+        match message {
+            Message::Role(message) => {
+                self.step(me, |role, s| role.receive(s, id(from), relay.map(id), message));
+            }
+            Message::Commit(position, entries) => {
+                received.entry(from).or_insert(Received::after(position)).note(position, true);
+                self.repair(me, entries);
+                self.send_ack(me, from);
+            }
+            Message::Sent(position) => {
+                received.entry(from).or_insert(Received::after(position)).expect(position);
+                self.send_ack(me, from);
+                self.get_in_sync(me);
+            }
+            Message::Ack(term, last) => self.count_ack(me, from, term, last),
+            Message::Pull(pull) => {
+                let is_skipped = self.sabotage == Some(Sabotage::SkipCatchUp) && self.is_home(from);
+                let data = if is_skipped { Data::new() } else { self.nodes[me].data.clone() };
+                let delay = self.draw_delay(60, 2500);
+                self.schedule(me, delay, Event::Reply(from, Message::Pulled(pull, data)));
+            }
+            Message::Pulled(pull, data) => {
+                self.repair(me, data);
+                self.finish_pull(me, pull, true);
+            }
+            Message::Repair(data) => self.repair(me, data),
+        }
+    }
+
+    /// Comparisons need a direct link.
+    fn pull(&mut self, me: usize, member: usize, why: Pull) {
+        self.serial += 1;
+        let pull = self.serial;
+        self.nodes[me].process.pulls.insert(pull, (member, why));
+        self.post(me, member, None, Message::Pull(pull));
+        self.schedule(me, COMPARE_TIMEOUT, Event::PullFailed(pull));
+    }
+
+    fn finish_pull(&mut self, me: usize, pull: u64, has_worked: bool) {
+        let process = &mut self.nodes[me].process;
+        match process.pulls.remove(&pull) {
+            Some((member, Pull::CatchUp(term))) => {
+                self.step(me, |role, s| role.caught_up(s, id(member), term, has_worked));
+            }
+            Some((member, Pull::Sync(home, gap)))
+                if has_worked && process.counts_for() == Some(home) =>
+            {
+                process.fetched = Some((home, gap));
+                self.send_ack(me, member);
+            }
+            _ => {}
+        }
+    }
+
+    fn get_in_sync(&mut self, me: usize) {
+        let process = &self.nodes[me].process;
+        let Some(home) = process.counts_for() else { return };
+        let member = index(home.node);
+        let is_comparing = process
+            .pulls
+            .values()
+            .any(|(_, why)| matches!(why, Pull::Sync(with, _) if *with == home));
+        if process.in_sync_with() != Some(home)
+            && !is_comparing
+            && process.relay_to(member).is_none()
+            && let Some(received) = process.received.get(&member)
+        {
+            self.pull(me, member, Pull::Sync(home, received.gap()));
+        }
+    }
+
+    fn position(&self, me: usize) -> Position {
+        Position { life: self.nodes[me].life, number: self.nodes[me].process.commits }
+    }
+
+    /// Merges entries. A home node sends on those that are new to it.
+    fn repair(&mut self, me: usize, mut entries: Data) {
+        let node = &mut self.nodes[me];
+        entries.retain(|key, entry| Some(&*entry) > node.data.get(key));
+        for (key, entry) in &entries {
+            node.last_stamp = node.last_stamp.max(entry.stamp);
+            node.data.insert(*key, *entry);
+        }
+        if !entries.is_empty() && self.is_home(me) {
+            self.nodes[me].process.commits += 1;
+            for to in self.others(me) {
+                self.send(me, to, Message::Commit(self.position(me), entries.clone()));
+            }
+        }
+    }
+
+    /// Takes the next numbers, if the role allows it.
+    fn call(&mut self, me: usize) {
+        if !self.is_home(me) {
+            return;
+        }
+        let (s, node) = (self.situation(me), &self.nodes[me]);
+        let role = node.process.role.as_ref().unwrap();
+        let (term, stamp) = (role.term(), s.clock.max(s.last_stamp.plus_nanos(1)));
+        let limit = role.stamp_limit(&s);
+        if !role.is_ready()
+            || limit.is_some_and(|limit| stamp > limit)
+            || role.lease(&s).is_some_and(|end| s.now >= end)
+        {
+            return;
+        }
+        let increment = |key| {
+            let value = node.data.get(&key).map_or(0, |entry| entry.value) + 1;
+            (key, Entry { stamp, writer: me, value })
+        };
+        self.repair(me, [Key::Register, Key::Share(me, term)].map(increment).into());
+        if self.majority.is_none() {
+            self.acknowledged_at = self.now;
+            return;
+        }
+        if *self.writers.entry(term).or_insert(me) != me {
+            self.violation = Some(SHARED_TERM);
+        }
+        let Node { process, data, .. } = &mut self.nodes[me];
+        let holders = BTreeSet::from([me]);
+        process.waiting.push(Waiting { commit: process.commits, numbers: numbers(data), holders });
+    }
+
+    fn send_ack(&mut self, me: usize, to: usize) {
+        let process = &self.nodes[me].process;
+        if self.majority.is_some()
+            && let Some(home) = process.in_sync_with().filter(|home| home.node == id(to))
+            && process.counts_for() == Some(home)
+        {
+            self.send(me, to, Message::Ack(home.term, process.received[&to].last()));
+        }
+    }
+
+    fn count_ack(&mut self, me: usize, from: usize, term: u64, last: Position) {
+        let Node { process, life, .. } = &mut self.nodes[me];
+        if process.home() != Some(Home { node: id(me), term }) || last.life != *life {
+            return;
+        }
+        for call in process.waiting.iter_mut().filter(|call| call.commit <= last.number) {
+            call.holders.insert(from);
+        }
+        for call in process.waiting.extract_if(.., |call| Some(call.holders.len()) >= self.majority)
+        {
+            self.acknowledged_at = self.now;
+            for (seen, number) in self.acknowledged.iter_mut().zip(call.numbers) {
+                if !seen.insert(number) {
+                    self.violation = Some(REPEATED);
+                }
+            }
+        }
+    }
+}
+
+fn id(index: usize) -> NodeId {
+    NodeId::new(index as u64)
+}
+
+fn index(id: NodeId) -> usize {
+    usize::try_from(id.as_u64()).unwrap()
+}
+
+fn numbers(data: &Data) -> Numbers {
+    let register = data.get(&Key::Register).map_or(0, |entry| entry.value);
+    [register, data.values().map(|entry| entry.value).sum::<u64>() - register]
+}
+
+/// A run of this model is long, so it takes a tenth of the seeds of the others.
+fn seeds() -> u64 {
+    super::seeds().div_ceil(10)
+}
+
+#[track_caller]
+fn holds(scenario: Scenario, sizes: &[usize], quorums: &[Quorum], seeds: u64) {
+    for (&size, &quorum) in sizes.iter().flat_map(|size| quorums.iter().map(move |it| (size, it))) {
+        for seed in 0..seeds {
+            if let Err((violation, story)) = World::new(seed, size, quorum, None).play(scenario) {
+                panic!("{size} nodes, {quorum:?}, seed {seed}: {violation}\n{story}");
+            }
+        }
+    }
+}
+
+fn random_faults(world: &mut World) -> Outcome {
+    world.slowness = 0.1;
+    for _ in 0..20 {
+        let fault = world.draw_fault();
+        world.inject(&fault);
+        let duration = *[20, 200, 700, 1500].choose(&mut world.random).unwrap();
+        world.run(duration)?;
+    }
+    // Old entries can still arrive as repairs.
+    world.recover()?;
+    world.run(REPAIR_INTERVAL)
+}
+
+fn one_cut_link(world: &mut World) -> Outcome {
+    world.run(1000)?;
+    let home = world.working_home()?;
+    let (other, cut) = (world.draw_other(home), *CUTS.choose(&mut world.random).unwrap());
+    world.allows_two_homes = false;
+    world.inject(&Fault::Link(home, other, cut));
+    world.run(4000)?;
+    world.working_home().map(drop)
+}
+
+fn one_member_cut_off(world: &mut World) -> Outcome {
+    let lone = world.draw_other(world.working_home()?);
+    world.inject(&Fault::Split(vec![lone], Cut::Silent));
+    world.run(3000)?;
+    if world.recover()? == lone { Err(LONE_WINNER) } else { Ok(()) }
+}
+
+/// With a quorum of 1, each node becomes a home node.
+fn all_links_cut(world: &mut World) -> Outcome {
+    for a in 0..world.nodes.len() {
+        (0..a).for_each(|b| world.inject(&Fault::Link(a, b, Cut::Silent)));
+    }
+    world.run(2000)
+}
+
+/// An increment that only the old home node has reaches the new one late. Then both are cut off.
+fn late_repair(world: &mut World) -> Outcome {
+    let old = world.working_home()?;
+    world.inject(&Fault::Split(vec![old], Cut::Silent));
+    world.run(3000)?;
+    let new = world.homes().next().ok_or(NO_HOME)?;
+    world.inject(&Fault::Split(vec![new], Cut::Silent));
+    world.repair(new, world.nodes[old].data.clone());
+    world.inject(&Fault::Split(vec![old], Cut::Silent));
+    world.slowness = 0.9;
+    let duration = world.random.random_range(50..400);
+    world.run(duration)?;
+    world.inject(&Fault::Split(vec![old, new], Cut::Silent));
+    world.inject(&Fault::Link(old, new, Cut::Silent));
+    world.slowness = 0.0;
+    world.run(3000)
+}
+
+/// The home node hands over to a member on its side, while the others choose their own home node.
+fn late_handover(world: &mut World) -> Outcome {
+    let old = world.working_home()?;
+    let heir = world.draw_other(old);
+    let [before, after] = [700..900, 500..900].map(|range| world.random.random_range(range));
+    world.inject(&Fault::Split(vec![old, heir], Cut::Silent));
+    world.run(before)?;
+    world.inject(&Fault::HandOver(old, heir));
+    world.run(after)?;
+    world.inject(&Fault::Heal);
+    for rival in world.homes().filter(|home| *home != heir).collect::<Vec<_>>() {
+        world.inject(&Fault::Crash(rival, 2500));
+    }
+    world.run(2000)
+}
+
+/// The only member that answered the home node restarts, and then votes for the third node.
+fn quick_restart(world: &mut World) -> Outcome {
+    let old = world.working_home()?;
+    let (voter, third) = ((old + 1) % 3, (old + 2) % 3);
+    let [before, after] = [0..50, 400..800].map(|range| world.random.random_range(range));
+    world.inject(&Fault::Split(vec![third], Cut::Silent));
+    world.run(2000)?;
+    world.inject(&Fault::Split(vec![old], Cut::Silent));
+    world.run(before)?;
+    world.inject(&Fault::Crash(voter, 30));
+    world.run(after)?;
+    world.inject(&Fault::Heal);
+    for to in [voter, third] {
+        world.post(old, to, None, Message::Repair(world.nodes[old].data.clone()));
+    }
+    world.run(3000)
+}
+
+/// Each kind of fault at each of three nodes.
+fn faults_of_three_nodes() -> Vec<Fault> {
+    let faults_of = |node| {
+        let next = (node + 1) % 3;
+        [
+            Fault::Link(node, next, Cut::Refused),
+            Fault::Split(vec![node], Cut::Silent),
+            Fault::Split(vec![node], Cut::Incoming),
+            Fault::Pause(node, 1200),
+            Fault::Crash(node, 30),
+            Fault::HandOver(node, next),
+        ]
+    };
+    (0..3).flat_map(faults_of).collect()
+}
+
+#[test]
+fn the_cluster_survives_every_pair_of_faults() {
+    let faults = faults_of_three_nodes();
+    let pairs = faults.iter().flat_map(|first| faults.iter().map(move |second| [first, second]));
+    for (seed, pair) in (0..).zip(pairs) {
+        for quorum in [Quorum::One, Quorum::Majority] {
+            let played = World::new(seed, 3, quorum, None).play(|world| {
+                // The second fault comes before, during or after the takeover.
+                let gap = world.random.random_range(0..1500);
+                world.inject(pair[0]);
+                world.run(gap)?;
+                world.inject(pair[1]);
+                world.run(1500)
+            });
+            if let Err((violation, story)) = played {
+                panic!("{pair:?}, {quorum:?}: {violation}\n{story}");
+            }
+        }
+    }
+}
+
+#[test]
+fn with_a_majority_random_faults_repeat_and_lose_no_number() {
+    holds(random_faults, &[2, 3, 4, 5], &[Quorum::Majority], seeds());
+}
+
+#[test]
+fn with_a_quorum_of_one_random_faults_end_with_one_home_node() {
+    holds(random_faults, &[2, 3, 4, 5], &[Quorum::One], seeds());
+}
+
+#[test]
+fn one_cut_link_makes_no_second_home_node() {
+    holds(one_cut_link, &[3, 5], &[Quorum::One, Quorum::Majority], seeds());
+}
+
+#[test]
+fn the_larger_side_keeps_the_role() {
+    holds(one_member_cut_off, &[3, 5], &[Quorum::One, Quorum::Majority], seeds());
+}
+
+#[test]
+fn of_many_home_nodes_one_remains() {
+    holds(all_links_cut, &[3, 5], &[Quorum::One], seeds());
+}
+
+#[test]
+fn a_late_repair_repeats_no_number() {
+    holds(late_repair, &[5], &[Quorum::Majority], seeds());
+}
+
+#[test]
+fn a_late_handover_repeats_no_number() {
+    holds(late_handover, &[5], &[Quorum::Majority], seeds());
+}
+
+#[test]
+fn a_quick_restart_of_a_voter_repeats_no_number() {
+    holds(quick_restart, &[3], &[Quorum::Majority], seeds());
+}
+
+#[test]
+fn a_caller_that_breaks_a_rule_is_caught() {
+    let cases: [(_, Scenario, _, _); 4] = [
+        (Sabotage::SkipCatchUp, random_faults, Quorum::Majority, REPEATED),
+        (Sabotage::IgnoreDrift, quick_restart, Quorum::Majority, REPEATED),
+        (Sabotage::DropRelayed, one_cut_link, Quorum::One, NO_HOME),
+        (Sabotage::HideSizes, one_member_cut_off, Quorum::One, LONE_WINNER),
+    ];
+    for (sabotage, scenario, quorum, expected) in cases {
+        let is_caught = (0..500).any(|seed| {
+            let played = World::new(seed, 3, quorum, Some(sabotage)).play(scenario);
+            played.is_err_and(|(violation, _)| violation == expected)
+        });
+        assert!(is_caught, "{sabotage:?} never led to: {expected}");
+    }
+}

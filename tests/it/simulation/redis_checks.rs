@@ -1,0 +1,175 @@
+//! What Redis clients have seen, and what they must not have seen. The simulation and real networks share this.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+/// What must hold. Each includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Promises {
+    /// The cluster works again after the faults.
+    Recovery,
+    /// Nothing that was acknowledged is missed, lost, or handed out twice.
+    Acknowledged,
+    /// The same for what got an error, and messages keep their order.
+    OneServer,
+    /// No request fails at a node that stays up.
+    NoErrors,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum What {
+    /// Takes the next number from a key.
+    Take(&'static str),
+    Read(&'static str),
+    /// Stores a job and pushes its id, in a transaction.
+    Push(i64),
+    /// The result is an id, or 0.
+    Pop,
+    /// Looks for a job whose id was popped.
+    Job(i64),
+    /// Which lock, and who wants it.
+    Lock(u64, i64),
+    Release(i64),
+    Transfer,
+    /// Reads the sum of all accounts.
+    Sum,
+    /// Reads the register after a message with its number.
+    Heard {
+        number: i64,
+        before: i64,
+    },
+}
+
+#[derive(Debug, Clone)]
+pub struct Event {
+    pub what: What,
+    pub site: u8,
+    pub invoked: Duration,
+    pub returned: Duration,
+    pub result: Result<i64, String>,
+}
+
+#[derive(Default)]
+pub struct History {
+    events: Mutex<Vec<Event>>,
+    stops: Mutex<Vec<(u8, Duration)>>,
+}
+
+impl History {
+    pub fn note(&self, event: Event) {
+        self.events.lock().unwrap().push(event);
+    }
+
+    /// A node is told to stop.
+    pub fn note_stop(&self, site: u8, at: Duration) {
+        self.stops.lock().unwrap().push((site, at));
+    }
+
+    pub fn answered(&self) -> usize {
+        self.events.lock().unwrap().iter().filter(|event| event.result.is_ok()).count()
+    }
+
+    /// The first example of each kind of fault. The queue must have been emptied in the end.
+    pub fn check(&self, promises: Promises) -> Vec<String> {
+        if promises == Promises::Recovery {
+            return Vec::new();
+        }
+        let mut events = self.events.lock().unwrap().clone();
+        events.sort_by_key(|event| event.returned);
+        let mut wrong = BTreeMap::new();
+        let mut note = |kind: &'static str, is_wrong: bool, event: &Event| {
+            if is_wrong {
+                wrong.entry(kind).or_insert_with(|| format!("{kind}: {event:?}"));
+            }
+        };
+        let is_strict = promises >= Promises::OneServer;
+        let answered = || events.iter().filter_map(|it| Some((it, *it.result.as_ref().ok()?)));
+        let failed =
+            |what: What| events.iter().filter(move |it| it.what == what && it.result.is_err());
+        let pushed: BTreeSet<i64> = answered()
+            .filter_map(|(it, _)| if let What::Push(id) = it.what { Some(id) } else { None })
+            .collect();
+        let released: BTreeMap<i64, Duration> = events
+            .iter()
+            .filter_map(
+                |it| if let What::Release(id) = it.what { Some((id, it.invoked)) } else { None },
+            )
+            .collect();
+        let is_sum_known = is_strict || failed(What::Transfer).next().is_none();
+
+        // For each key: the numbers that were handed out, and the highest one at each time.
+        let mut numbers = BTreeMap::<&str, (BTreeSet<i64>, Vec<(Duration, i64)>)>::new();
+        let (mut popped, mut held_until) = (BTreeSet::new(), BTreeMap::new());
+        for (event, result) in answered() {
+            match event.what {
+                What::Take(key) | What::Read(key) => {
+                    let (taken, highest) = numbers.entry(key).or_default();
+                    let before = highest.partition_point(|(at, _)| *at < event.invoked);
+                    let known = highest[..before].last().map_or(0, |(_, number)| *number);
+                    note("stale read", result < known, event);
+                    if event.what == What::Take(key) {
+                        note("number twice", !taken.insert(result), event);
+                        highest.push((event.returned, *taken.last().unwrap()));
+                    }
+                }
+                What::Pop => note("element twice", result > 0 && !popped.insert(result), event),
+                What::Job(id) => {
+                    note(
+                        "half a transaction",
+                        result == 0 && (is_strict || pushed.contains(&id)),
+                        event,
+                    );
+                }
+                What::Lock(lock, id) if result > 0 => {
+                    let until = released.get(&id).copied().unwrap_or(Duration::MAX);
+                    let before = held_until.insert(lock, until);
+                    note("lock twice", before > Some(event.returned), event);
+                }
+                What::Sum => note("half a transaction", is_sum_known && result != 0, event),
+                What::Heard { number, before } if is_strict => {
+                    note("message before its write", result < number, event);
+                    note("messages out of order", number <= before, event);
+                }
+                _ => {}
+            }
+        }
+        let lost: Vec<_> = pushed.difference(&popped).collect();
+        if lost.len() > failed(What::Pop).count() {
+            wrong.insert("lost", format!("lost elements: {lost:?}"));
+        }
+
+        let stops = self.stops.lock().unwrap();
+        let is_stopped = |event: &Event| {
+            let during = event.invoked..=event.returned;
+            stops.iter().any(|(site, at)| *site == event.site && during.contains(at))
+        };
+        let error = events.iter().find(|event| event.result.is_err() && !is_stopped(event));
+        let error = error.filter(|_| promises == Promises::NoErrors);
+        wrong.into_values().chain(error.map(|event| format!("error: {event:?}"))).collect()
+    }
+}
+
+#[test]
+fn each_kind_of_fault_is_found() {
+    let (take, lock) = (What::Take("n"), What::Lock(0, 1));
+    for (kind, results) in [
+        ("stale read", vec![(take, 2), (What::Read("n"), 1)]),
+        ("number twice", vec![(take, 1), (take, 1)]),
+        ("element twice", vec![(What::Pop, 5), (What::Pop, 5)]),
+        ("lost elements", vec![(What::Push(5), 1), (What::Pop, 0)]),
+        ("lock twice", vec![(lock, 1), (What::Lock(0, 2), 1), (What::Release(1), 0)]),
+        ("half a transaction", vec![(What::Sum, 3)]),
+        ("half a transaction", vec![(What::Job(5), 0)]),
+        ("message before its write", vec![(What::Heard { number: 2, before: 1 }, 1)]),
+        ("messages out of order", vec![(What::Heard { number: 1, before: 2 }, 2)]),
+    ] {
+        let history = History::default();
+        for (second, (what, result)) in (0..).zip(results) {
+            let at = Duration::from_secs(second);
+            history.note(Event { what, site: 0, invoked: at, returned: at, result: Ok(result) });
+        }
+        let found = history.check(Promises::NoErrors);
+        assert!(found.len() == 1 && found[0].starts_with(kind), "{kind}: {found:?}");
+    }
+}
