@@ -150,6 +150,10 @@ impl WritePath {
                 Some((range.clone().next_back()?, job.request.trace?))
             };
         let traces = batch.jobs.iter().filter_map(trace_of).collect();
+        if !batch.messages.is_empty() && !self.role.view().is_in_term(batch.term) {
+            // The role has moved while the log hung. Subscribers may have later messages already.
+            batch.messages.clear();
+        }
         let entries = std::mem::take(&mut batch.entries);
         let commit = Commit { number: 0, term: batch.term, entries, is_awaited, traces };
         self.replicate(commit, &batch.messages, !batch.is_plain, patience)
