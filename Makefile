@@ -193,8 +193,8 @@ costs: ## CPU time of each Redis command, memory of each type, and stalls, besid
 	benches/commands.py --parts commands tests memory --out $(RESULTS)/costs.md $(OPTIONS)
 	benches/commands.py --parts stalls --out $(RESULTS)/stalls.md $(OPTIONS)
 
-.PHONY: cluster
-cluster: ## What a cluster costs Redis clients beside redis-server with replicas, and the gap in writes at a failover
+.PHONY: cluster-speed
+cluster-speed: ## What a cluster costs Redis clients beside redis-server with replicas, and the gap in writes at a failover
 	$(CARGO) build --profile dist --bin lally --example threads
 	benches/cluster.py --out $(RESULTS)/cluster.md $(OPTIONS)
 	target/dist/examples/threads

@@ -180,8 +180,12 @@ impl GrpcPeers {
         Ok(is_queued)
     }
 
-    fn reconnect_now(&self, peer: NodeId) {
-        self.lanes.lock().range(lanes_of(peer)).for_each(|(_, (_, link))| link.reconnect_now());
+    /// A peer has answered at this address.
+    fn reconnect_now(&self, peer: NodeId, addr: &str) {
+        let mut lanes = self.lanes.lock();
+        // A lane to its former address would make it look unreachable.
+        lanes.retain(|(id, _), (known, _)| *id != peer || known == addr);
+        lanes.range(lanes_of(peer)).for_each(|(_, (_, link))| link.reconnect_now());
         if let Some(links) = self.links.load().get(&peer) {
             links.reconnect_now();
         }
@@ -201,7 +205,7 @@ impl GrpcPeers {
         let reply = self.within(&peer.addr, timeout, client.digest(request)).await?;
         let held = Holdings { keys: reply.keys, memory_bytes: reply.memory_bytes };
         self.holdings.lock().insert(peer.id, held);
-        self.reconnect_now(peer.id);
+        self.reconnect_now(peer.id, &peer.addr);
         Ok(reply)
     }
 
@@ -298,7 +302,7 @@ impl PeerTransport for GrpcPeers {
         if theirs.sender.grpc_addr != addr {
             self.drop_channels(addr);
         }
-        self.reconnect_now(theirs.sender.id);
+        self.reconnect_now(theirs.sender.id, &theirs.sender.grpc_addr);
         Ok(theirs)
     }
 

@@ -73,7 +73,7 @@ impl Connection {
                 }
                 (_, text) => text.to_owned(),
             };
-            for texts in &mut reply {
+            if let Ok(texts) = &mut reply {
                 texts.push(text.clone());
             }
         }
