@@ -293,7 +293,7 @@ console-test: ## Test the web console in Chromium, with real nodes (LALLY_CONSOL
 sim: ## Simulations of whole clusters, from seed FIRST on (SEEDS of them)
 	LALLY_SIM_FIRST=$${FIRST:-1} LALLY_SIM_SEEDS=$${SEEDS:-2000} LALLY_SIM_GRPC_SEEDS=$${GRPC_SEEDS:-100} \
 		LALLY_SIM_RESULT=$(RESULTS)/simulation.md LALLY_SIM_REDIS_RESULT=$(RESULTS)/redis-simulation.md \
-		$(CARGO) test --test it -- --include-ignored --nocapture simulation::
+		$(CARGO) test --profile sim --test it -- --include-ignored --nocapture simulation::
 
 # Quorums of two, a node killed in the middle, then every key compared on every node.
 .PHONY: dataset

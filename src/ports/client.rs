@@ -87,7 +87,7 @@ pub trait ClientApi: Send + Sync + 'static {
     /// 250 ms. A member that has let that time pass is not waited for until it answers again.
     async fn ask_all(&self, question: Bytes) -> Vec<Bytes>;
 
-    /// From this call on, waits until one of these keys exists. The clients of all nodes that wait for a key are woken one after
+    /// Waits until one of these keys exists. The clients of all nodes that wait for a key are woken one after
     /// the other, the first one first.
     fn wait_for_change(&self, keys: Vec<Key>) -> Box<dyn ChangeWaiter>;
 

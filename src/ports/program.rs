@@ -89,6 +89,9 @@ pub trait Transaction {
     /// When a key expires. `None` if it never does, or does not exist.
     fn expires(&mut self, key: &Key) -> Option<Timestamp>;
 
+    /// How many clients [wait](super::ClientApi::wait_for_change) for a key.
+    fn waiting_for(&self, key: &Key) -> usize;
+
     /// Removals up to this time may have been forgotten.
     fn horizon(&self) -> Timestamp;
 

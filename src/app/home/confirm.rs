@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::future::Shared;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::app::write::write_path::{Failure, Request, WritePath};
@@ -23,12 +24,15 @@ const UNDER_WAY: Duration = Duration::from_millis(100);
 
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
+/// Gives the term that was confirmed. A `watch` would wake in random order, and a simulation must be repeatable.
+type Round = Shared<oneshot::Receiver<u64>>;
+
 type Positions = Vec<(NodeId, Position)>;
 
 #[derive(Default)]
 pub(crate) struct Confirmations {
-    /// The round that has not begun yet. It sends the term that was confirmed.
-    next: Mutex<Option<watch::Receiver<u64>>>,
+    /// The round that has not begun yet.
+    next: Mutex<Option<Round>>,
     running: tokio::sync::Mutex<()>,
     fetched: Mutex<BTreeMap<NodeId, Fetched>>,
 }
@@ -38,6 +42,13 @@ pub(crate) struct Confirmations {
 struct Fetched {
     positions: BTreeMap<NodeId, Position>,
     is_running: bool,
+}
+
+impl Confirmations {
+    /// The next round fetches the data of these members again, if it asks them.
+    pub(crate) fn forget(&self, is_meant: impl Fn(&NodeId) -> bool) {
+        self.fetched.lock().retain(|id, _| !is_meant(id));
+    }
 }
 
 impl WritePath {
@@ -55,29 +66,28 @@ impl WritePath {
         if !required.is_met_by(
             1 + Placement::of(&view)
                 .other_owners()
-                .filter(|id| self.is_reachable(&view, *id))
+                .filter(|id| self.mail.is_reachable(&view, *id))
                 .count(),
         ) {
             return Err(ClientError::NoHomeNode.into());
         }
-        let mut round = self.next_round();
-        self.in_time(request, std::pin::pin!(round.changed())).await;
-        if *round.borrow() == term { Ok(()) } else { Err(Failure::Declined) }
+        let confirmed = self.in_time(request, self.next_round()).await;
+        if confirmed == Some(Ok(term)) { Ok(()) } else { Err(Failure::Declined) }
     }
 
-    fn next_round(self: &Arc<Self>) -> watch::Receiver<u64> {
+    fn next_round(self: &Arc<Self>) -> Round {
         let begin = || {
-            let ((result, round), this) = (watch::channel(0), Arc::clone(self));
+            let ((result, round), this) = (oneshot::channel(), Arc::clone(self));
             self.tasks.spawn(async move {
                 yield_to_ready_tasks().await;
                 let _alone = this.state.confirmations.running.lock().await;
                 *this.state.confirmations.next.lock() = None;
                 let term = this.role.view().term;
                 if timeout(this.role.timeout / 2, this.run_round(term)).await == Ok(true) {
-                    result.send_replace(term);
+                    result.send(term).ok();
                 }
             });
-            round
+            round.shared()
         };
         self.state.confirmations.next.lock().get_or_insert_with(begin).clone()
     }
@@ -85,7 +95,8 @@ impl WritePath {
     async fn run_round(self: &Arc<Self>, term: u64) -> bool {
         let view = self.members.view();
         let required = Placement::of(&view).required(self.live.limits().read_quorum);
-        let up = Placement::of(&view).other_owners().filter(|id| self.is_reachable(&view, *id));
+        let up =
+            Placement::of(&view).other_owners().filter(|id| self.mail.is_reachable(&view, *id));
         let mut members: FuturesUnordered<_> = up.map(|id| self.confirmed_by(id, term)).collect();
         let mut count = 1;
         while !required.is_met_by(count) {
@@ -134,10 +145,10 @@ impl WritePath {
                 if !has_worked {
                     sleep(UNDER_WAY).await;
                 }
-                let mut all = this.state.confirmations.fetched.lock();
-                let fetched = all.entry(member).or_default();
-                fetched.is_running = false;
-                fetched.positions.extend(positions.into_iter().filter(|_| has_worked));
+                if let Some(fetched) = this.state.confirmations.fetched.lock().get_mut(&member) {
+                    fetched.is_running = false;
+                    fetched.positions.extend(positions.into_iter().filter(|_| has_worked));
+                }
             });
         }
         has_all

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::app::write::write_path::WritePath;
 use crate::domain::{Home, HomeRole, KeyedEntry, NodeId, Position, Received};
@@ -51,6 +51,10 @@ struct Sender {
     queue: VecDeque<(Packet, Instant)>,
     bytes: usize,
     is_running: bool,
+    /// How many of its commits as the home node are queued, or are being applied.
+    unapplied: usize,
+    /// So many packets at the front of the queue are known to be for the log.
+    passed: usize,
     received: Option<Received>,
     /// What has not been acknowledged yet, and since when.
     ack: Option<(Ack, Instant)>,
@@ -70,6 +74,15 @@ impl Inbox {
     /// The home node of which this node holds all commits, as far as they have arrived.
     pub(super) fn in_sync_with(&self) -> Option<Home> {
         self.state.lock().in_sync_with()
+    }
+
+    /// See [`Situation::is_applying`](crate::domain::Situation::is_applying).
+    pub(super) fn is_applying(&self) -> bool {
+        self.state.lock().senders.values().any(|sender| sender.unapplied > 0)
+    }
+
+    pub(super) fn forget(&self, has_left: impl Fn(&NodeId) -> bool) {
+        self.state.lock().senders.retain(|id, sender| sender.is_running || !has_left(id));
     }
 
     /// Returns `false` if later messages of this sender have been delivered. They took another way.
@@ -114,18 +127,22 @@ impl WritePath {
         if packet.lane != Lane::Writes || matches!(packet.message, Message::Ack(_)) {
             return self.handle(packet);
         }
+        let (from, is_answer) = (packet.from, !is_for_log(&packet));
         let mut state = self.state.inbox.state.lock();
-        let sender = state.senders.entry(packet.from).or_default();
-        if !sender.is_running && !is_for_log(&packet) {
+        let sender = state.senders.entry(from).or_default();
+        if is_answer && !sender.is_running {
             drop(state);
             return self.handle(packet);
         }
         let bytes = bytes_of(&packet);
-        if (bytes > 0 && sender.bytes >= MAX_QUEUED.0) || sender.queue.len() >= MAX_QUEUED.1 {
+        // Commits leave room for answers.
+        let max_packets = if is_answer { 2 * MAX_QUEUED.1 } else { MAX_QUEUED.1 };
+        if (bytes > 0 && sender.bytes >= MAX_QUEUED.0) || sender.queue.len() >= max_packets {
             return;
         }
-        let (from, is_answer) = (packet.from, !is_for_log(&packet));
         sender.bytes += bytes;
+        sender.unapplied +=
+            usize::from(matches!(&packet.message, Message::Commit(it) if it.term > 0));
         sender.queue.push_back((packet, Instant::now()));
         let was_running = std::mem::replace(&mut sender.is_running, true);
         drop(state);
@@ -144,10 +161,11 @@ impl WritePath {
         }
         let mut passing = Vec::new();
         for sender in self.state.inbox.state.lock().senders.values_mut() {
-            let (kept, others): (VecDeque<_>, _) =
-                sender.queue.drain(..).partition(|(it, _)| is_for_log(it));
+            let new = sender.queue.split_off(sender.passed.min(sender.queue.len()));
+            let (kept, others): (Vec<_>, _) = new.into_iter().partition(|(it, _)| is_for_log(it));
             sender.bytes -= others.iter().map(|(packet, _)| bytes_of(packet)).sum::<usize>();
-            sender.queue = kept;
+            sender.queue.extend(kept);
+            sender.passed = sender.queue.len();
             passing.extend(others);
         }
         for (packet, _) in passing {
@@ -189,7 +207,19 @@ impl WritePath {
                     }
                 });
             }
-            Request::Confirm(term) => self.confirm_for(Home { node: from, term }),
+            Request::Confirm(term) => {
+                let response = self.confirm_for(Home { node: from, term });
+                if self.state.outbox.has_unmerged() {
+                    // The home node may fetch these commits from the store.
+                    let this = Arc::clone(self);
+                    return self.tasks.spawn(async move {
+                        if timeout(this.role.timeout, this.replica.settled()).await.is_ok() {
+                            this.mail.send(from, lane, Message::Response(id, Box::new(response)));
+                        }
+                    });
+                }
+                response
+            }
             Request::Ask(question) => {
                 Response::Told(programs.map(|it| it.answer(&question)).into_iter().collect())
             }
@@ -217,39 +247,35 @@ impl WritePath {
             let Some((first, arrived)) = packets.first() else { return };
             let (life, caller) =
                 (first.life, Caller { node: Some(from), waited: arrived.elapsed() });
-            let (mut commits, mut others) = (Vec::new(), Vec::new());
+            let mut commits = Vec::new();
             for (packet, _) in packets {
                 match packet.message {
                     Message::Commit(commit) => commits.push(Arc::unwrap_or_clone(commit)),
-                    _ => others.push(packet),
+                    _ => self.handle(packet),
                 }
             }
             if !commits.is_empty() {
                 self.apply_commits((from, life), caller, commits).await;
             }
-            for packet in others {
-                self.handle(packet);
-            }
         }
     }
 
-    /// The next commits that can share an append, and then the packets up to the next commit.
+    /// The next commits that can share an append, or the packets up to the next commit. Those behind a commit stay in the queue,
+    /// where they can pass a log that hangs.
     fn take_packets(&self, from: NodeId) -> Vec<(Packet, Instant)> {
         let mut state = self.state.inbox.state.lock();
         let sender = state.senders.entry(from).or_default();
-        let (mut kind, mut entries, mut is_closed) = (None, 0, false);
+        let (mut first, mut entries) = (None, 0);
         let fitting = sender.queue.iter().take_while(|(packet, _)| {
-            let Message::Commit(commit) = &packet.message else {
-                is_closed = true;
-                return true;
-            };
-            let is_same =
-                *kind.get_or_insert((packet.life, commit.term)) == (packet.life, commit.term);
-            let fits = is_same && !is_closed && entries < APPLIED_AT_ONCE;
-            entries += commit.entries.len();
+            let commit =
+                if let Message::Commit(commit) = &packet.message { Some(commit) } else { None };
+            let kind = commit.map(|commit| (packet.life, commit.term));
+            let fits = *first.get_or_insert(kind) == kind && entries < APPLIED_AT_ONCE;
+            entries += commit.map_or(0, |commit| commit.entries.len());
             fits
         });
         let count = fitting.count();
+        sender.passed = sender.passed.saturating_sub(count);
         let packets: Vec<_> = sender.queue.drain(..count).collect();
         sender.bytes = if sender.queue.is_empty() {
             0
@@ -285,6 +311,8 @@ impl WritePath {
         }
         let (mut replies, mut is_urgent) = (replies.into_iter(), false);
         let mut state = self.state.inbox.state.lock();
+        state.senders.entry(from).or_default().unapplied -=
+            commits.iter().filter(|it| it.term > 0).count();
         for (commit, length) in commits.iter().zip(lengths) {
             let exceptions = exceptions(commit, replies.by_ref().take(length).collect());
             let is_applied = exceptions.iter().all(|it| it.reply.is_some());
@@ -423,7 +451,7 @@ impl WritePath {
     /// Fetches in one pass what a member has and this node lacks. Returns whether this node has all of it now.
     pub(super) async fn catch_up_with(&self, member: NodeId) -> bool {
         let remembered = async {
-            let response = self.mail.ask(member, Request::Remembered, self.role.timeout / 4).await;
+            let response = self.mail.ask(member, Request::Remembered, self.role.timeout).await;
             if let Some(Response::Told(messages)) = response {
                 self.deliver(&messages);
             }

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use crate::app::membership::members::Members;
-use crate::domain::{Liveness, LogRateLimiter, NodeId, Phase};
+use crate::domain::{Liveness, LogRateLimiter, MemberView, NodeId, Phase};
 use crate::ports::{Lane, Message, Packet, Peer, PeerTransport, Relay, Request, Response};
 
 /// How long a question to all members waits for their answers.
@@ -85,8 +85,11 @@ impl Mail {
         self.routes.load().contains_key(&id)
     }
 
-    pub(crate) fn is_unreachable(&self, id: NodeId) -> bool {
-        self.transport.is_unreachable(id)
+    /// Whether it is worth sending anything to a member.
+    pub(crate) fn is_reachable(&self, view: &MemberView, id: NodeId) -> bool {
+        view.get(id).is_some_and(|member| member.phase != Phase::Left)
+            && (self.has_relay(id)
+                || (view.liveness(id) != Liveness::Down && !self.transport.is_unreachable(id)))
     }
 
     /// Returns `false` if the message was certainly not sent.
@@ -170,10 +173,7 @@ impl Mail {
     pub(crate) async fn ask_all(&self, question: Bytes) -> Vec<Bytes> {
         let view = self.members.view();
         let up = view.peers().map(|member| member.id);
-        let up = up.filter(|id| {
-            self.has_relay(*id)
-                || (view.liveness(*id) != Liveness::Down && !self.is_unreachable(*id))
-        });
+        let up = up.filter(|id| self.is_reachable(&view, *id));
         let answers = up.map(async |id| {
             let pending = self.request(id, Lane::Reads, Request::Ask(question.clone()));
             let pending = pending.filter(|_| !self.requests.lock().overdue.contains(&id))?;

@@ -12,13 +12,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::app::write::write_path::{Failure, WritePath};
 use crate::domain::{
-    Health, Home, HomeRole, NodeId, Placement, Reason, RoleAction, RoleMessage, Situation,
+    Health, Home, HomeRole, NodeId, Phase, Placement, Reason, RoleAction, RoleMessage, Situation,
     Timestamp,
 };
 use crate::ports::{ClientError, FailoverError, Lane, Message, Relay, Request, Response};
 
 /// How long an operator waits for the next home node.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
+const NEXT_HOME_WITHIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct Role {
     /// `failover_timeout`.
@@ -159,10 +159,18 @@ impl WritePath {
             tokio::select! {
                 biased;
                 () = self.role.hurry.notified() => {}
-                Ok(()) = members.changed() => {}
+                Ok(()) = members.changed() => self.forget_former_members(),
                 () = sleep(pause) => {}
             }
         }
+    }
+
+    fn forget_former_members(&self) {
+        let view = self.members.view();
+        let has_left = |id: &NodeId| view.get(*id).is_some_and(|it| it.phase == Phase::Left);
+        self.state.inbox.forget(has_left);
+        self.state.outbox.forget(has_left);
+        self.state.confirmations.forget(has_left);
     }
 
     fn situation(&self, saved_term: u64) -> Situation {
@@ -181,6 +189,7 @@ impl WritePath {
             saved_term,
             // While the view says that it is ready, a command can begin at any moment.
             is_busy: self.role.view().is_ready || self.role.busy.load(Ordering::SeqCst) > 0,
+            is_applying: self.state.inbox.is_applying(),
         }
     }
 
@@ -375,7 +384,7 @@ impl WritePath {
         let ready_after = async |term| {
             let is_next =
                 |view: &RoleView| view.is_ready && view.home.is_some_and(|home| home.term > term);
-            let waited = timeout(FAILOVER_TIMEOUT, self.role.wait_until(is_next)).await;
+            let waited = timeout(NEXT_HOME_WITHIN, self.role.wait_until(is_next)).await;
             waited.ok().and(self.role.view().home).ok_or(ClientError::NoHomeNode)
         };
         let old = ready_after(0).await?;
@@ -392,7 +401,9 @@ impl WritePath {
                 matches!(response.ok_or(ClientError::NoHomeNode)?, Response::Told(_))
             };
             if is_begun {
-                return Ok(ready_after(old.term).await?);
+                let new = ready_after(old.term).await?;
+                let is_wanted = to.map_or(new.node != old.node, |to| to == new.node);
+                return if is_wanted { Ok(new) } else { Err(FailoverError::NoHeir) };
             }
             sleep(self.role.timeout / 10).await;
         }

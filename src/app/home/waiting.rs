@@ -33,6 +33,13 @@ pub(crate) struct Waiter {
     has_turn: bool,
 }
 
+impl Waiters {
+    /// How many clients of all nodes wait for a key. Only the home node knows.
+    pub(crate) fn waiting_for(&self, key: &Key) -> usize {
+        self.lines.lock().length(key)
+    }
+}
+
 impl WritePath {
     /// See [`ClientApi::wait_for_change`](crate::ports::ClientApi::wait_for_change).
     pub(crate) fn wait_for(self: &Arc<Self>, keys: Vec<Key>) -> Waiter {
@@ -87,6 +94,8 @@ impl WritePath {
         change: impl FnOnce(&mut WaitingLines, &dyn Fn(&Key) -> bool) -> Vec<Ticket>,
     ) {
         let mut lines = self.state.waiters.lines.lock();
+        // Before the keys are looked at, so that no change is missed.
+        self.replica.feed.set_awaited(true);
         let woken = change(&mut lines, &|key| self.replica.key_type(key).is_some());
         self.replica.feed.set_awaited(lines.count() > 0);
         drop(lines);

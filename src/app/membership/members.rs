@@ -35,7 +35,8 @@ pub(crate) struct Members {
     /// Held while the view is saved.
     saving: tokio::sync::Mutex<()>,
     /// Counts changes of records, not of liveness.
-    changes: watch::Sender<u64>,
+    /// One for each receiver: a `watch` wakes several in random order, and a simulation must be repeatable.
+    changes: Mutex<Vec<watch::Sender<u64>>>,
     /// Counts how often this node had to join again while it was running.
     rejoins: watch::Sender<u64>,
     /// The phase that is saved for this node while it has not joined.
@@ -72,7 +73,7 @@ impl Members {
             view: ArcSwap::from_pointee(view),
             changing: Mutex::new(()),
             saving: tokio::sync::Mutex::new(()),
-            changes: watch::Sender::new(0),
+            changes: Mutex::default(),
             rejoins: watch::Sender::new(0),
             saved_phase_until_joined: Mutex::new(start.saved_phase_until_joined()),
             horizon,
@@ -111,7 +112,9 @@ impl Members {
 
     /// Receives a new number whenever records have changed.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
-        self.changes.subscribe()
+        let (sender, receiver) = watch::channel(0);
+        self.changes.lock().push(sender);
+        receiver
     }
 
     /// What this node announces to another one: itself and what it knows.
@@ -303,7 +306,7 @@ impl Members {
 
     /// Announces this node to everybody, because something other than its record has changed.
     pub(crate) fn reannounce(&self) {
-        self.changes.send_modify(|count| *count += 1);
+        self.changes.lock().iter().for_each(|it| it.send_modify(|count| *count += 1));
     }
 
     /// Receives a new number whenever this node has to join again.
@@ -398,7 +401,7 @@ impl Members {
         self.view.store(Arc::new(view));
         drop(guard);
         if records_changed {
-            self.changes.send_modify(|count| *count += 1);
+            self.reannounce();
         }
     }
 }

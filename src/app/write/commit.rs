@@ -125,6 +125,10 @@ impl WritePath {
         if let Some(receipts) = &receipts {
             self.note_merged(receipts);
         }
+        if replies.iter().any(Result::is_err) {
+            // A quorum may hold what this node lacks.
+            self.state.confirmations.forget(|_| true);
+        }
         let now = Instant::now();
         for job in jobs {
             job.finish_sent(|committed| {

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use crate::app::replica::keyspace::Replacement;
 use crate::domain::{Content, Key, KeyType, KeyedEntry, Timestamp, Value};
@@ -61,6 +62,8 @@ impl WritePath {
         let (mut is_alone, mut limit) = (jobs.iter().any(|job| job.is_slow()), usize::MAX);
         while let Some(deadline) = jobs.iter().map(|job| job.request.deadline.at).max() {
             let mut locks = self.state.locks.begin(queue, is_alone).await;
+            // The short timeout of a client must not count as a failure of the log.
+            let deadline = deadline.max(Instant::now() + self.role.timeout);
             if let Err(error) = self.replica.prepare_versions(deadline).await {
                 jobs.drain(..)
                     .for_each(|job| job.finish(Err(self.failure_of_log(&error, job.term))));
@@ -95,7 +98,7 @@ impl WritePath {
         let is_only_node = self.members.view().peers().next().is_none();
         let max_reply_bytes = if is_only_node { usize::MAX } else { Packet::MAX_BYTES };
 
-        let mut data = StoreTransaction::new(&self.replica, self.live.limits(), Some(locks));
+        let mut data = StoreTransaction::new(self, Some(locks));
         let (mut done, mut refused) = (Vec::with_capacity(jobs.len().min(limit)), Vec::new());
         while done.len() < limit
             && data.written.len() < MAX_BATCH.0
@@ -146,7 +149,7 @@ impl WritePath {
     ) -> Result<CommandResult, Failure> {
         let reading = self.replica.visibility.read().await;
         let (reply, (_, reads)) = {
-            let mut data = StoreTransaction::new(&self.replica, self.live.limits(), None);
+            let mut data = StoreTransaction::new(self, None);
             data.hooks = Some(Arc::clone(hooks));
             (program.run(&mut data), data.end_command())
         };

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::app::runtime::settings::transfer_timeout;
-use crate::domain::{KeyedEntry, Liveness, MemberView, NodeId, Phase, Placement};
+use crate::domain::{KeyedEntry, Liveness, MemberView, NodeId, Placement};
 use crate::ports::{Ack, Commit, Exception, Lane, Message, Packet, PeerError, PeerStats};
 
 use super::write_path::WritePath;
@@ -30,6 +30,8 @@ pub(crate) struct Outbox(Mutex<Streams>);
 struct Streams {
     last: u64,
     last_delivery: u64,
+    /// How many commits were sent that are not in the store yet.
+    unmerged: usize,
     to: BTreeMap<NodeId, Stream>,
 }
 
@@ -109,6 +111,15 @@ impl Outbox {
         self.0.lock().last
     }
 
+    /// Whether a commit was sent that is not in the store yet.
+    pub(crate) fn has_unmerged(&self) -> bool {
+        self.0.lock().unmerged > 0
+    }
+
+    pub(crate) fn forget(&self, has_left: impl Fn(&NodeId) -> bool) {
+        self.0.lock().to.retain(|id, it| it.is_watched || !it.parked.is_empty() || !has_left(id));
+    }
+
     /// Whether a commit to this peer is on its way.
     pub(super) fn is_waiting_for(&self, peer: NodeId) -> bool {
         self.0.lock().to.get(&peer).is_some_and(|stream| !stream.unacknowledged.is_empty())
@@ -137,6 +148,7 @@ impl WritePath {
         let receipts = (has_news && Placement::of(&view).receivers().next().is_some()).then(|| {
             streams.last += 1;
             commit.number = streams.last;
+            streams.unmerged += usize::from(!is_merged);
             let peers =
                 Placement::of(&view).receivers().map(|it| (it.id, Receipt::Pending)).collect();
             let state = Mutex::new(ReceiptState { peers, is_merged, hints: Vec::new() });
@@ -155,7 +167,7 @@ impl WritePath {
             self.deliver(messages);
             let up = Placement::of(&view)
                 .receivers()
-                .filter(|it| view.liveness(it.id) != Liveness::Down);
+                .filter(|it| self.mail.has_relay(it.id) || view.liveness(it.id) != Liveness::Down);
             let up: Vec<_> = up.map(|member| member.id).collect();
             for some in chunks(messages) {
                 streams.last_delivery += 1;
@@ -179,7 +191,7 @@ impl WritePath {
         // The peers get a longer one by comparing their data.
         let fits = bytes + commit.entries.len() * FRAMING_BYTES <= Packet::MAX_BYTES;
         let all = || Placement::of(view).receivers().map(|member| member.id);
-        let up: Vec<_> = all().filter(|id| fits && self.is_reachable(view, *id)).collect();
+        let up: Vec<_> = all().filter(|id| fits && self.mail.is_reachable(view, *id)).collect();
         let full = self.mail.send_all(&up, Lane::Writes, Message::Commit(Arc::clone(commit)));
         for id in all() {
             let stream = streams.to.entry(id).or_default();
@@ -187,7 +199,7 @@ impl WritePath {
                 if view.liveness(id) != Liveness::Down {
                     stream.stats.note_failure(&PeerError::Unreachable(String::new()));
                 }
-                let is_final = commit.term == 0 || !self.is_reachable(view, id);
+                let is_final = commit.term == 0 || !self.mail.is_reachable(view, id);
                 self.note_missed(
                     id,
                     stream,
@@ -201,13 +213,6 @@ impl WritePath {
                 self.tasks.spawn(Arc::clone(self).watch_stream(id));
             }
         }
-    }
-
-    /// Whether it is worth sending anything to a member.
-    pub(crate) fn is_reachable(&self, view: &MemberView, id: NodeId) -> bool {
-        view.get(id).is_some_and(|member| member.phase != Phase::Left)
-            && (self.mail.has_relay(id)
-                || (view.liveness(id) != Liveness::Down && !self.mail.is_unreachable(id)))
     }
 
     /// Entries that have changed the data of the home node go to the members as a commit. So a member that is in sync holds all
@@ -229,14 +234,15 @@ impl WritePath {
 
     /// Tells the members that may lack a commit which one was the last. Without this, they would only notice at the next one.
     pub(crate) fn send_position(&self, to: NodeId, term: u64) {
-        let mut streams = self.state.outbox.0.lock();
+        // A heartbeat must not wait for a large commit.
+        let Some(mut streams) = self.state.outbox.0.try_lock() else { return };
         let last = streams.last;
         let stream = streams.to.entry(to).or_default();
         stream.parked.retain(|(receipts, _)| receipts.until > Instant::now());
         let is_overdue =
             stream.unacknowledged.front().is_some_and(|sent| sent.at.elapsed() > CHECK_EVERY);
         if (stream.in_sync_term != term || is_overdue)
-            && self.is_reachable(&self.members.view(), to)
+            && self.mail.is_reachable(&self.members.view(), to)
         {
             self.mail.send(to, Lane::Writes, Message::Sent(last));
         }
@@ -323,6 +329,7 @@ impl WritePath {
 
     /// A commit that was sent early is in the store now.
     pub(super) fn note_merged(&self, receipts: &Receipts) {
+        self.state.outbox.0.lock().unmerged -= 1;
         let hints = {
             let mut state = receipts.state.lock();
             state.is_merged = true;
@@ -339,7 +346,7 @@ impl WritePath {
             tokio::time::sleep(CHECK_EVERY).await;
             let mut streams = self.state.outbox.0.lock();
             let stream = streams.to.entry(peer).or_default();
-            let is_gone = !self.is_reachable(&self.members.view(), peer);
+            let is_gone = !self.mail.is_reachable(&self.members.view(), peer);
             while let Some(sent) = stream.pop_if(|it| is_gone || it.at.elapsed() >= it.timeout) {
                 stream.stats.note_failure(&PeerError::TimedOut);
                 self.note_missed(peer, stream, sent.receipts, Some(Receipt::Unknown));

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::app::home::waiting::Waiters;
 use crate::app::hooks::chain::check_policy;
 use crate::app::replica::keyspace::Replacement;
 use crate::app::replica::replica::Replica;
@@ -24,6 +25,7 @@ use crate::ports::{CallerHooks, ClientError, Listing, Refusal, Transaction};
 use super::drafts::{Drafts, Needs};
 use super::key_locks::HeldKeys;
 use super::savepoint::Savepoint;
+use super::write_path::WritePath;
 
 /// The most that commands may write together, in bytes. Each member repeats its key, so this can be far more than was sent.
 const MAX_WRITTEN_BYTES: u64 = 2 << 30;
@@ -35,6 +37,7 @@ const LONG_KEY: (usize, usize) = (1_024, 32);
 /// Reads and writes of commands that happen at one moment.
 pub(super) struct StoreTransaction<'a, 'l> {
     pub(super) replica: &'a Replica,
+    waiters: &'a Waiters,
     limits: RequestLimits,
     pub(super) now: Timestamp,
     /// `None` if it only reads.
@@ -60,15 +63,12 @@ pub(super) struct StoreTransaction<'a, 'l> {
 }
 
 impl<'a, 'l> StoreTransaction<'a, 'l> {
-    pub(super) fn new(
-        replica: &'a Replica,
-        limits: RequestLimits,
-        locks: Option<&'a mut HeldKeys<'l>>,
-    ) -> Self {
+    pub(super) fn new(path: &'a WritePath, locks: Option<&'a mut HeldKeys<'l>>) -> Self {
         Self {
-            replica,
-            limits,
-            now: replica.hlc.now(),
+            replica: &path.replica,
+            waiters: &path.state.waiters,
+            limits: path.live.limits(),
+            now: path.replica.hlc.now(),
             locks,
             written: Vec::new(),
             drafts: Drafts::default(),
@@ -274,6 +274,10 @@ impl Transaction for StoreTransaction<'_, '_> {
 
     fn expires(&mut self, key: &Key) -> Option<Timestamp> {
         self.draft_of_type(key)?.expires(self.now)
+    }
+
+    fn waiting_for(&self, key: &Key) -> usize {
+        self.waiters.waiting_for(key)
     }
 
     fn horizon(&self) -> Timestamp {

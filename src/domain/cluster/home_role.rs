@@ -39,6 +39,8 @@ pub struct Situation {
     pub saved_term: u64,
     /// Whether commands that this node has begun as the home node are still running.
     pub is_busy: bool,
+    /// Whether commits of a home node have arrived that are not in the store yet.
+    pub is_applying: bool,
 }
 
 /// How well a node would do as the home node.
@@ -286,7 +288,8 @@ impl HomeRole {
     pub fn tick(&mut self, s: &Situation) {
         self.notice_time(s);
         if let Some((to, true)) = self.vote
-            && (s.majority.is_none() || s.saved_term >= self.term)
+            // Without a majority, commits that nobody has applied may be acknowledged. The next home node should find them.
+            && s.majority.map_or(!s.is_applying, |_| s.saved_term >= self.term)
         {
             self.vote = Some((to, false));
             self.send(to, RoleMessage::Agreed { term: self.term, limit: self.limit });
@@ -511,9 +514,11 @@ impl HomeRole {
         if !s.is_joined {
             return Some(Reason::Rejoining);
         }
+        let is_overdue = s.now > leading.since + self.timeout;
         match s.majority {
-            Some(needed) if counted + 1 < needed && s.now > leading.since + self.timeout => {
-                return Some(Reason::NoMajority);
+            Some(needed) if counted + 1 < needed && is_overdue => return Some(Reason::NoMajority),
+            Some(2..) if s.saved_term < self.term && !leading.has_begun && is_overdue => {
+                return Some(Reason::Disk);
             }
             Some(_) if leading.missing.iter().any(|id| !answering.contains_key(id)) => {
                 return Some(Reason::NotCaughtUp);
@@ -540,11 +545,13 @@ impl HomeRole {
     }
 
     fn lead(&mut self, s: &Situation) {
-        let is_limited = self.stamp_limit(s);
+        let limit = self.stamp_limit(s);
         let Some(leading) = &mut self.leading else { return };
         let may_stamp =
             |limit| s.saved_term >= self.term && s.clock > leading.floor && s.clock < limit;
-        leading.has_begun |= leading.missing.is_empty() && is_limited.is_none_or(may_stamp);
+        let has_applied = !s.is_applying || s.now > leading.since + self.timeout / 2;
+        leading.has_begun |=
+            leading.missing.is_empty() && has_applied && limit.is_none_or(may_stamp);
 
         let (beaten, is_ready) = (leading.beaten, self.is_ready());
         if beaten

@@ -52,8 +52,13 @@ impl WaitingLines {
         self.places.len()
     }
 
-    /// A client that has waited since this time takes its place, or renews it. One that comes from an earlier home node keeps
-    /// its rank. It may have missed a change.
+    /// How many clients wait for this key.
+    pub fn length(&self, key: &Key) -> usize {
+        self.lines.get(key).map_or(0, VecDeque::len)
+    }
+
+    /// A client that has found nothing takes its place, or renews it. It may have missed a change since. One that comes from an
+    /// earlier home node keeps its rank, by the time since which it waits.
     pub fn hold(
         &mut self,
         (ticket, since, is_renewal): (Ticket, Timestamp, bool),
@@ -72,7 +77,7 @@ impl WaitingLines {
                 line.insert(line.len() - later, ticket);
             }
         }
-        let missed = keys.iter().filter(|key| is_renewal && !self.turns.contains_key(key));
+        let missed = keys.iter().filter(|key| !self.turns.contains_key(key));
         let missed: Vec<_> = missed.collect();
         missed.into_iter().filter_map(|key| self.begin_turn(key, 0, now, &lives)).collect()
     }
@@ -194,6 +199,14 @@ mod tests {
         let (mut lines, key) = lines(&[3, 1, 2], true);
         let again = (ticket(2), Timestamp::from_nanos(2), true);
         assert_eq!(lines.hold(again, &[key], NOW, |_| true), [ticket(1)]);
+    }
+
+    #[test]
+    fn a_change_between_the_first_attempt_and_the_place_in_line_is_not_missed() {
+        let (mut lines, key) = lines(&[], false);
+        let first = (ticket(1), Timestamp::ZERO, false);
+        assert_eq!(lines.hold(first, std::slice::from_ref(&key), NOW, |_| true), [ticket(1)]);
+        assert_eq!(lines.length(&key), 1);
     }
 
     #[test]

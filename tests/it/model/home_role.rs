@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use lally::domain::{
-    Health, Home, HomeRole, NodeId, Position, Reason, Received, RoleAction, RoleMessage, Situation,
-    Timestamp,
+    Answered, Health, Home, HomeRole, NodeId, Position, Reason, Received, RoleAction, RoleMessage,
+    Situation, Timestamp,
 };
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -441,6 +441,7 @@ impl World {
             in_sync_with: node.process.in_sync_with(),
             saved_term: node.saved_term,
             is_busy: node.process.is_ready(),
+            is_applying: false,
         }
     }
 
@@ -889,4 +890,51 @@ fn a_caller_that_breaks_a_rule_is_caught() {
         });
         assert!(is_caught, "{sabotage:?} never led to: {expected}");
     }
+}
+
+/// A node that wins a term in a cluster of two. Its peer answers all heartbeats. Returns the role after this time.
+fn winner_after(time: u64, change: impl Fn(&mut Situation)) -> HomeRole {
+    let ms = Duration::from_millis;
+    let at = |now: u64| {
+        let mut situation = Situation {
+            now: ms(now),
+            clock: Timestamp::from_nanos(now * 1_000_000),
+            last_stamp: Timestamp::ZERO,
+            peers: vec![id(1)],
+            voters: vec![id(1)],
+            is_joined: true,
+            majority: Some(2),
+            health: Health::Good,
+            in_sync_with: None,
+            saved_term: u64::from(now > 300),
+            is_busy: false,
+            is_applying: false,
+        };
+        change(&mut situation);
+        situation
+    };
+    let mut role = HomeRole::new(id(0), ms(FAILOVER_TIMEOUT), ms(MAX_DRIFT), &at(0));
+    role.tick(&at(300));
+    role.receive(&at(300), id(1), None, RoleMessage::Agreed { term: 1, limit: Timestamp::ZERO });
+    role.caught_up(&at(300), id(1), 1, true);
+    for situation in (300..=300 + time).step_by(50).map(at) {
+        let limit = situation.clock.plus_nanos(300_000_000);
+        let answer = Answered { term: 1, limit, ..Answered::default() };
+        role.receive(&situation, id(1), None, RoleMessage::Answer(answer));
+    }
+    role
+}
+
+#[test]
+fn a_winner_that_cannot_save_its_term_gives_up() {
+    assert!(winner_after(1_100, |_| {}).is_ready());
+    let role = winner_after(1_100, |it| it.saved_term = 0);
+    assert_eq!((role.home(), role.last_reason()), (None, Reason::Disk));
+}
+
+#[test]
+fn a_winner_first_applies_the_commits_that_have_arrived_but_not_for_ever() {
+    assert!(winner_after(100, |_| {}).is_ready());
+    assert!(!winner_after(100, |it| it.is_applying = true).is_ready());
+    assert!(winner_after(600, |it| it.is_applying = true).is_ready());
 }

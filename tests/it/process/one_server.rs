@@ -275,6 +275,75 @@ fn the_messages_of_a_script_keep_their_order_on_every_node() {
     }
 }
 
+#[test]
+fn a_subscriber_gets_exactly_the_messages_that_were_published_while_it_was_subscribed() {
+    let nodes = three(&[]);
+    let [mut publisher, mut subscriber] = [0, 2].map(|i| connect(&nodes[i]));
+    // The message waits behind this write at the node of the subscriber.
+    let write = format!("SET key {}", "x".repeat(500_000));
+    for round in 0..20 {
+        pipeline(&mut publisher, &[write.clone(), "PUBLISH news early".to_owned()]);
+        subscriber.call("SUBSCRIBE news");
+        pipeline(&mut publisher, &[write.clone(), format!("PUBLISH news {round}")]);
+        let first = subscriber.call(if round % 2 == 0 { "PING" } else { "UNSUBSCRIBE" });
+        assert_eq!(first, texts(["message", "news", &round.to_string()]));
+        read_all(&mut subscriber, 1);
+        subscriber.call("UNSUBSCRIBE");
+    }
+}
+
+/// Sends a command, and waits until the client is blocked. Returns its id.
+fn block(client: &mut Redis, command: &str, node: &Node) -> i64 {
+    let id = client.call("CLIENT ID").number();
+    send_all(client, &[command.to_owned()]);
+    let mut other = connect(node);
+    eventually("the client is blocked", PATIENCE, || {
+        let line = format!("{:?}", other.call(&format!("CLIENT LIST ID {id}")));
+        is(line.contains(" flags=b "), &line)
+    });
+    // This follows its place in line to the home node.
+    assert_eq!(other.call("SET probe 1"), ok());
+    id
+}
+
+#[test]
+fn a_client_that_comes_later_takes_nothing_from_one_that_waits() {
+    let nodes = three(&[]);
+    let [mut later, mut first] = [0, 1].map(|i| connect(&nodes[i]));
+    block(&mut first, "BLPOP q 0", &nodes[1]);
+    send_all(&mut later, &["RPUSH q one".to_owned(), "BLPOP q 0".to_owned()]);
+    assert_eq!(first.read().unwrap(), texts(["q", "one"]));
+    assert_eq!(first.call("RPUSH q two"), Reply::Number(1));
+    read_all(&mut later, 1);
+    assert_eq!(later.read().unwrap(), texts(["q", "two"]));
+}
+
+#[test]
+fn a_blocked_client_gets_its_messages_and_another_node_can_unblock_it() {
+    let nodes = three(&[]);
+    let [mut other, mut client] = [2, 1].map(|i| connect(&nodes[i]));
+    pipeline(&mut client, &["HELLO 3".to_owned(), "SUBSCRIBE news".to_owned()]);
+    for command in ["BLPOP q 0", "WAIT 5 0"] {
+        let id = block(&mut client, command, &nodes[1]);
+        if command.starts_with("BLPOP") {
+            assert_eq!(other.call("PUBLISH news hello"), Reply::Number(1));
+            assert_eq!(client.read().unwrap(), texts(["message", "news", "hello"]));
+        }
+        assert_eq!(other.call(&format!("CLIENT UNBLOCK {id} ERROR")), Reply::Number(1));
+        client.read().unwrap().refused("UNBLOCKED");
+    }
+}
+
+#[test]
+fn unwatch_in_a_transaction_does_not_save_it() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let mut client = connect(&node);
+    for (between, reply) in [("GET k", Reply::List(vec![ok()])), ("SET k v", Reply::Nothing)] {
+        pipeline(&mut client, &["WATCH k", between, "MULTI", "UNWATCH"].map(str::to_owned));
+        assert_eq!(client.call("EXEC"), reply);
+    }
+}
+
 /// Restarts one node after the other, `LALLY_RESTARTS` times in all.
 fn restart_under_load(args: &[&str]) {
     let _alone = Turn::alone();

@@ -216,8 +216,8 @@ fn kubernetes_is_told_what_nodes_need_of_it() {
     let (pod, container) = pod();
     // LALLY_PORT and the like are not settings.
     assert_eq!(pod["enableServiceLinks"], false);
-    // A graceful stop takes up to ten seconds, after the three in which clients are sent elsewhere.
-    assert!(pod["terminationGracePeriodSeconds"].as_u64().unwrap() >= 10 + 3 + 5);
+    // A graceful stop takes up to eleven seconds, after the three in which clients are sent elsewhere.
+    assert!(pod["terminationGracePeriodSeconds"].as_u64().unwrap() >= 11 + 3 + 5);
     for (probe, path) in [("livenessProbe", "/healthz"), ("readinessProbe", "/readyz")] {
         assert_eq!(container[probe]["httpGet"]["path"], path);
     }

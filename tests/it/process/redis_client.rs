@@ -95,7 +95,11 @@ impl<S: Read + Write> Redis<S> {
                 self.0.read_exact(&mut bytes)?;
                 Reply::Text(String::from_utf8_lossy(&bytes[..bytes.len() - 2]).into_owned())
             }
-            "*" => Reply::List((0..number()?).map(|_| self.read()).collect::<io::Result<_>>()?),
+            "_" => Reply::Nothing,
+            "*" | ">" | "%" => {
+                let count = number()? * if kind == "%" { 2 } else { 1 };
+                Reply::List((0..count).map(|_| self.read()).collect::<io::Result<_>>()?)
+            }
             _ => return Err(io::Error::other(line)),
         })
     }

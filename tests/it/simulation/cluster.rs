@@ -166,6 +166,13 @@ impl Machine {
     }
 }
 
+/// The network and its nodes refer to each other.
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.sites().into_iter().for_each(|site| self.network.detach(site));
+    }
+}
+
 impl Cluster {
     pub fn new(world: &Arc<World>) -> Arc<Self> {
         let max_hint_bytes = if world.chance(250) { 300 } else { 64 << 20 };
@@ -185,15 +192,12 @@ impl Cluster {
     /// A cluster with the default settings, except for its quorums.
     pub fn for_redis(world: &Arc<World>, quorum: QuorumSpec) -> Arc<Self> {
         let usual = NodeSettings::new("", "", "");
-        Arc::new(Self {
-            max_hint_bytes: usual.max_hint_bytes,
-            forgetfulness: Forgetfulness {
-                grace: usual.tombstone_grace,
-                max_absence: usual.max_absence,
-            },
-            defaults: (quorum, usual.request_timeout),
-            ..Arc::into_inner(Self::new(world)).unwrap()
-        })
+        let mut cluster = Arc::into_inner(Self::new(world)).unwrap();
+        cluster.max_hint_bytes = usual.max_hint_bytes;
+        cluster.forgetfulness =
+            Forgetfulness { grace: usual.tombstone_grace, max_absence: usual.max_absence };
+        cluster.defaults = (quorum, usual.request_timeout);
+        Arc::new(cluster)
     }
 
     /// A new place, with an empty disk.

@@ -9,6 +9,7 @@ mod disk;
 mod fabricated;
 mod faults;
 mod history;
+mod hung_disks;
 mod linearizability;
 mod losses;
 mod network;

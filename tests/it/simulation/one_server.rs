@@ -112,12 +112,13 @@ impl Weather {
 }
 
 /// The number of commands that were answered, or what was wrong.
-async fn simulate(seed: u64, tail: usize) -> Result<usize, (Vec<String>, String)> {
-    let world = World::new(seed, tail);
+type Outcome = Result<usize, (Vec<String>, String)>;
+
+async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
     let all = [Weather::RestartsAndJoins, Weather::CutLinks, Weather::HungDisks, Weather::Storm];
     let weather = all[usize::try_from(seed / 2 % 5).unwrap().min(3)];
     let quorum = if seed.is_multiple_of(2) { QuorumSpec::ONE } else { QuorumSpec::Majority };
-    let (cluster, history) = (Cluster::for_redis(&world, quorum), History::default());
+    let (cluster, history) = (Cluster::for_redis(world, quorum), History::default());
     let failed = |why| (vec![why], world.tail());
     for _ in 0..if world.chance(500) { 3 } else { 5 } {
         cluster.start(cluster.add_site()).await;
@@ -147,9 +148,23 @@ async fn simulate(seed: u64, tail: usize) -> Result<usize, (Vec<String>, String)
     Err((wrong, format!("{}\n{weather:?}, quorums {quorum}", world.tail())))
 }
 
-fn run(seed: u64, tail: usize) -> Result<usize, (Vec<String>, String)> {
+fn run(seed: u64, tail: usize) -> (Outcome, Arc<World>) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_time().start_paused(true).build().unwrap().block_on(simulate(seed, tail))
+    builder.enable_time().start_paused(true).build().unwrap().block_on(async {
+        let world = World::new(seed, tail);
+        (simulate(&world, seed).await, world)
+    })
+}
+
+/// Seed 7 is a storm with majority quorums.
+#[test]
+fn the_same_seed_is_the_same_history_of_redis_clients() {
+    let seed = number("LALLY_SIM_SEED").unwrap_or(7);
+    let [one, other] = [(); 2].map(|()| run(seed, usize::MAX).1);
+    for (ours, theirs) in one.tail().lines().zip(other.tail().lines()) {
+        assert_eq!(ours, theirs, "the first event that differs");
+    }
+    assert_eq!(one.fingerprint(), other.fingerprint());
 }
 
 /// `LALLY_SIM_SEEDS` seeds from `LALLY_SIM_FIRST` on. Ten in a row have each weather with both quorums.
@@ -160,7 +175,7 @@ fn redis_clients_see_one_server() {
     let next = AtomicU64::new(first);
     let work = || {
         let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        let outcomes = seeds.take_while(|seed| *seed < end).map(|seed| (seed, run(seed, TAIL)));
+        let outcomes = seeds.take_while(|seed| *seed < end).map(|seed| (seed, run(seed, TAIL).0));
         outcomes.map(|(seed, it)| (seed, it.map_err(|(wrong, _)| wrong))).collect::<Vec<_>>()
     };
     let outcomes: BTreeMap<_, _> = std::thread::scope(|scope| {
@@ -190,7 +205,7 @@ fn redis_clients_see_one_server() {
 /// With `LALLY_SIM_SEED`: that one, told in full if it fails.
 #[test]
 fn one_seed_with_redis() {
-    if let Err((wrong, events)) = run(number("LALLY_SIM_SEED").unwrap_or(0), usize::MAX) {
+    if let Err((wrong, events)) = run(number("LALLY_SIM_SEED").unwrap_or(0), usize::MAX).0 {
         panic!("{events}\n{}", wrong.join("\n"));
     }
 }

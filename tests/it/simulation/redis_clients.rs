@@ -20,13 +20,13 @@ const RELEASE: &str =
 /// The strings and numbers in a reply, with an empty one for each nil; or its error.
 type Reply = Result<Vec<String>, String>;
 
-struct Connection {
+pub struct Connection {
     node: Arc<Running>,
     stream: BufReader<DuplexStream>,
 }
 
 impl Connection {
-    fn open(cluster: &Cluster, node: &Arc<Running>) -> Self {
+    pub fn open(cluster: &Cluster, node: &Arc<Running>) -> Self {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let (world, server) = (Arc::clone(&cluster.world), Arc::clone(node));
         spawn(async move {
@@ -37,7 +37,7 @@ impl Connection {
     }
 
     /// Sends commands at once, and returns the last reply.
-    async fn call(&mut self, commands: &[&[&str]]) -> Reply {
+    pub async fn call(&mut self, commands: &[&[&str]]) -> Reply {
         let encode = |words: &&[&str]| {
             let strings = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
             format!("*{}\r\n{}", words.len(), strings.collect::<Vec<_>>().concat())
@@ -50,7 +50,7 @@ impl Connection {
         self.read().await
     }
 
-    async fn read(&mut self) -> Reply {
+    pub async fn read(&mut self) -> Reply {
         let (mut missing, mut reply) = (1, Ok(Vec::new()));
         while missing > 0 {
             missing -= 1;

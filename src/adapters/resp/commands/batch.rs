@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
@@ -31,6 +32,9 @@ const MAX_REPLY_BYTES: usize = 4 << 20;
 
 /// The same when so many entries are written. That takes about 50 ms, and other clients wait meanwhile.
 const MAX_WRITES: usize = 16_384;
+
+/// The same for a script when earlier ones have run for so long.
+const MAX_SCRIPT_TIME: Duration = Duration::from_millis(2);
 
 /// A popped element takes about as long as so many bytes. So many elements count at most.
 const POPPED: (usize, usize) = (64, 4_000_000);
@@ -99,11 +103,6 @@ impl Batch {
         })
     }
 
-    /// Whether a command that finds nothing to take is left for later. If it is alone, the connection is trying it.
-    fn may_wait(&self, command: &Command) -> bool {
-        command.has(Flags::BLOCKS) && self.watched.is_none() && self.commands.len() > 1
-    }
-
     /// Takes the first command out, if it is one that waits for others.
     pub(crate) fn take_blocking(&mut self) -> Option<(&'static Command, Vec<Bytes>)> {
         self.commands.first().filter(|(command, _)| command.has(Flags::BLOCKS))?;
@@ -168,20 +167,30 @@ impl Program for Batch {
             access: &self.caller.access,
             server: &self.server,
             is_waiting: self.caller.is_waiting,
+            may_wait: false,
             scripts_end: None,
             lacked_room: false,
         };
         let mut arguments: Vec<&[u8]> = Vec::with_capacity(8);
         let (mut is_kept, written_before) = (true, context.data.written());
+        let mut first_script = None;
+        let mut is_slow = |command: &Command| {
+            if command.group != "scripting" {
+                return false;
+            }
+            let now = Instant::now();
+            now > *first_script.get_or_insert(now) + MAX_SCRIPT_TIME
+        };
         for (command, range) in &self.commands {
             let is_long = context.reply.bytes.len() > MAX_REPLY_BYTES
                 || context.data.written() > written_before + MAX_WRITES;
-            // Each program has time for one long script.
-            let is_slow = command.group == "scripting" && context.scripts_end.is_some();
-            if self.watched.is_none() && (is_long || is_slow) {
+            if self.watched.is_none() && (is_long || is_slow(command)) {
                 outcomes.resize(self.commands.len(), LATER);
                 break;
             }
+            // Outside of a transaction, each script has its own time.
+            context.scripts_end.take_if(|_| self.watched.is_none());
+            context.may_wait = command.has(Flags::BLOCKS) && self.watched.is_none();
             arguments.clear();
             arguments.extend(self.arguments_of(range));
             let begun = context.reply.bytes.len();
@@ -202,8 +211,12 @@ impl Program for Batch {
                     break;
                 }
                 Err(error) => outcomes.push(outcome_of(&error)),
-                // The connection waits, and then goes on with the rest.
-                Ok(()) if self.may_wait(command) && context.reply.is_nothing_from(begun) => {
+                // The connection waits, and then goes on with the rest. If the command is alone, that is what it does now.
+                Ok(())
+                    if context.may_wait
+                        && self.commands.len() > 1
+                        && context.reply.is_nothing_from(begun) =>
+                {
                     context.reply.truncate(begun);
                     outcomes.resize(self.commands.len(), LATER);
                     break;

@@ -185,8 +185,8 @@ impl Command {
 
     /// Whether a transaction may contain it.
     pub(crate) const fn works_in_transactions(&self) -> bool {
-        use SessionCall::{Select, Wait};
-        matches!(self.run, Run::Data(_) | Run::Session(Select | Wait))
+        use SessionCall::{Select, Unwatch, Wait};
+        matches!(self.run, Run::Data(_) | Run::Session(Select | Unwatch | Wait))
     }
 
     /// Whether a script may call it.

@@ -23,6 +23,8 @@ pub(crate) struct Context<'a> {
     pub(crate) server: &'a Shared,
     /// Whether the client has waited before, and tries again.
     pub(crate) is_waiting: bool,
+    /// Whether the present command waits if it finds nothing. In a transaction or a script, none does.
+    pub(crate) may_wait: bool,
     /// When scripts of this program are stopped, if there was one.
     pub(crate) scripts_end: Option<Instant>,
     /// Whether the last command was undone because there was no room for its reply.
@@ -121,14 +123,20 @@ impl Context<'_> {
         record.collection(wanted, self.data.now()).ok_or(CommandError::WRONG_TYPE)
     }
 
-    /// As [`collection`](Self::collection). But a client that waits for something to take does not mind other types.
+    /// As [`collection`](Self::collection). But a client that waits for something to take does not mind other types. And one
+    /// that has just come leaves a member to each of those that wait already.
     pub(crate) fn source(
         &mut self,
         key: &Key,
         wanted: KeyType,
     ) -> Result<Collection, CommandError> {
-        self.collection(key, wanted)
-            .or_else(|error| if self.is_waiting { Ok(Collection::default()) } else { Err(error) })
+        let found = self.collection(key, wanted);
+        if self.is_waiting {
+            return Ok(found.unwrap_or_default());
+        }
+        let is_owed =
+            |found: &Collection| self.may_wait && found.len() <= self.data.waiting_for(key);
+        found.map(|found| if is_owed(&found) { Collection::default() } else { found })
     }
 
     /// Removes members that exist.

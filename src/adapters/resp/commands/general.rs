@@ -32,6 +32,11 @@ pub(crate) fn time(c: &mut Context<'_>, _: &[&[u8]]) -> Done {
 pub(crate) fn run_session_call(c: &mut Context<'_>, call: SessionCall, a: &[&[u8]]) -> Done {
     match call {
         SessionCall::Select => select(c, a),
+        // `EXEC` has checked the watched keys already, and forgets them.
+        SessionCall::Unwatch => {
+            c.reply.ok();
+            Ok(())
+        }
         // The program cannot wait for its own effects.
         SessionCall::Wait => {
             c.reply.integer(0);

@@ -331,7 +331,7 @@ fn deadline(c: &mut Context<'_>) -> Instant {
 }
 
 /// Executes a command that a script has called. With `is_check`, it only returns whether the client's token allows it. An error
-/// is a table with the field `err`.
+/// is a table with the field `err`, and `true`.
 fn execute(
     lua: &Lua,
     c: &mut Context<'_>,
@@ -339,25 +339,29 @@ fn execute(
     count: usize,
     is_check: bool,
     is_read_only: bool,
-) -> mlua::Result<Value> {
+) -> mlua::Result<(Value, bool)> {
     let error = |text: &str| {
         let error = lua.create_table()?;
         error.raw_set("err", text)?;
-        Ok(Value::Table(error))
+        Ok((Value::Table(error), true))
     };
-    let (mut texts, mut bytes) = (Vec::with_capacity(count), 0);
+    let (mut texts, mut places) = (Vec::with_capacity(256), Vec::with_capacity(count));
     for place in 1..=count {
-        let text = match arguments.raw_get(place)? {
-            Value::String(text) => text.as_bytes().to_vec(),
-            Value::Integer(number) => number.to_string().into_bytes(),
-            Value::Number(number) => values::number_text(number).into_bytes(),
+        let begun = texts.len();
+        match arguments.raw_get(place)? {
+            Value::String(text) => {
+                let text = text.as_bytes();
+                check_size(begun + text.len())?;
+                texts.extend_from_slice(&text);
+            }
+            Value::Integer(number) => texts.extend(number.to_string().bytes()),
+            Value::Number(number) => texts.extend(values::number_text(number).bytes()),
             _ => return error("ERR Lua redis lib command arguments must be strings or integers"),
-        };
-        bytes += text.len();
-        check_size(bytes)?;
-        texts.push(text);
+        }
+        places.push(begun..texts.len());
     }
-    let Some(name) = texts.first() else {
+    let slices: Vec<&[u8]> = places.into_iter().filter_map(|place| texts.get(place)).collect();
+    let Some(name) = slices.first() else {
         return error("ERR Please specify at least one argument for this redis.call() call");
     };
     let Some(command) = Command::find(name) else {
@@ -367,18 +371,16 @@ fn execute(
         let name = String::from_utf8_lossy(name.get(..128).unwrap_or(name));
         return error(&format!("ERR Unknown Redis command called from script: '{name}'"));
     };
-    let slices: Vec<&[u8]> = texts.iter().map(Vec::as_slice).collect();
     if is_check {
-        return Ok(Value::Boolean(check_access(c.access, command, &slices).is_ok()));
+        return Ok((Value::Boolean(check_access(c.access, command, &slices).is_ok()), false));
     }
     if let Err(refusal) = check_callable(command, slices.len(), is_read_only) {
         return error(&refusal.0);
     }
     c.reply.truncate(0);
     c.reply.is_resp3 = UsesResp3::of(lua).0;
-    c.execute(command, &slices).ok();
-    let (value, _) = values::to_lua(lua, &c.reply.bytes)?;
-    Ok(value)
+    let is_error = c.execute(command, &slices).is_err();
+    Ok((values::to_lua(lua, &c.reply.bytes)?.0, is_error))
 }
 
 /// Checks whether a script may call this command. The errors begin like those of Redis.

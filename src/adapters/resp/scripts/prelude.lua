@@ -232,8 +232,8 @@ function redis.sha1hex(...)
 end
 
 function redis.call(...)
-    local reply = command(false, select('#', ...), { ... })
-    if type(reply) == 'table' and reply.err ~= nil then
+    local reply, is_error = command(false, select('#', ...), { ... })
+    if is_error then
         reply.line = libraries.current_line()
         error(reply, 0)
     end
@@ -241,7 +241,7 @@ function redis.call(...)
 end
 
 function redis.pcall(...)
-    return command(false, select('#', ...), { ... })
+    return (command(false, select('#', ...), { ... }))
 end
 
 function redis.error_reply(text)
@@ -278,8 +278,8 @@ function redis.setresp(wanted)
 end
 
 function redis.acl_check_cmd(...)
-    local reply = command(true, select('#', ...), { ... })
-    if type(reply) == 'table' then
+    local reply, is_error = command(true, select('#', ...), { ... })
+    if is_error then
         error(reply, 0)
     end
     return reply
@@ -386,14 +386,14 @@ function globals.setmetatable(content, meta)
     return setmetatable(content, meta)
 end
 
-local environment = setmetatable({}, {
+setmetatable(globals, {
     __index = function(_, name)
-        local value = globals[name]
-        if value == nil then
-            error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-        end
-        return value
+        error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     end,
+})
+
+local environment = setmetatable({}, {
+    __index = globals,
     __newindex = refuse,
     __metatable = readonly({}),
 })

@@ -65,9 +65,13 @@ fn collection<'a>(
     len: usize,
     mut rest: &'a [u8],
 ) -> mlua::Result<(Value, &'a [u8])> {
-    let table = lua.create_table()?;
+    let table =
+        lua.create_table_with_capacity(if matches!(kind, b'*' | b'>') { len } else { 0 }, 0)?;
     for place in 1..=len {
-        check_time(lua)?;
+        // Strings with the same hash make Lua slow.
+        if place % 16 == 0 {
+            check_time(lua)?;
+        }
         let key;
         (key, rest) = to_lua(lua, rest)?;
         match kind {

@@ -7,7 +7,6 @@ use std::future::pending;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -27,7 +26,7 @@ use crate::ports::{ChangeWaiter, yield_to_ready_tasks};
 
 use super::client_stream::ClientStream;
 use super::session::{Flow, NO_PENDING_BYTES, Queued, ReplyMode, SENT_BYTES, Session};
-use super::waiting::{End, blocking_timeout};
+use super::waiting::{End, UNBLOCKED, awaited_keys, blocking_timeout};
 
 /// How many commands are carried out together. No further one is added once they have this many bytes.
 const MAX_COMMANDS: usize = 1_000;
@@ -315,55 +314,56 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
         };
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
-        let keys = command.keys.of(arguments).into_iter();
-        let keys = keys.filter_map(|name| self.session.key(name).ok()).collect();
-        let mut changes = self.session.services.api.wait_for_change(keys);
+        let mut place = None;
         loop {
             let flow = self.session.handle(arguments).await;
             self.session.is_waiting = false;
             if !self.session.reply.is_nothing_from(0) {
                 return Ok(flow);
             }
-            let info = Arc::clone(&self.session.info);
-            info.is_blocked.store(true, Ordering::Relaxed);
-            let end = self.wait_for(&mut *changes, deadline).await;
-            info.is_blocked.store(false, Ordering::Relaxed);
-            match end {
-                // The last reply says that there was nothing.
-                End::TimedOut => return Ok(Flow::Continue),
-                End::Closed => {
-                    self.session.reply.truncate(0);
-                    return Ok(Flow::Close);
-                }
-                End::Changed => {
-                    self.session.reply.truncate(0);
-                    if self.session.check_token() == Flow::Close {
-                        return Ok(Flow::Close);
-                    }
+            let nothing = Bytes::copy_from_slice(&self.session.reply.bytes);
+            self.session.reply.truncate(0);
+            let (changes, _blocked) = place.get_or_insert_with(|| {
+                let keys = awaited_keys(command, arguments);
+                let keys = keys.filter_map(|name| self.session.key(name).ok()).collect();
+                (self.session.services.api.wait_for_change(keys), self.session.info.block())
+            });
+            match self.wait_for(changes.as_mut(), deadline).await? {
+                End::Changed if self.session.check_token() == Flow::Continue => {
                     self.session.is_waiting = true;
+                    continue;
                 }
-                End::Unblocked => {
-                    self.session.reply.truncate(0);
-                    let text = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-                    self.session.reply.error(&CommandError::new(text));
-                    return Ok(Flow::Continue);
-                }
+                End::Changed | End::Closed => return Ok(Flow::Close),
+                End::TimedOut => self.session.reply.append(nothing),
+                End::Unblocked => self.session.reply.error(&UNBLOCKED),
             }
+            return Ok(Flow::Continue);
         }
     }
 
-    /// If the client sends too much meanwhile, nobody could notice any more that it has gone. So then it counts as gone.
-    async fn wait_for(&mut self, changes: &mut dyn ChangeWaiter, deadline: Option<Instant>) -> End {
-        let (info, max_ahead) = (Arc::clone(&self.session.info), self.max_ahead());
-        tokio::select! {
-            () = changes.next() => End::Changed,
-            () = reached(deadline) => End::TimedOut,
-            () = &mut self.killed => End::Closed,
-            () = info.unblock.notified() => {
-                let with_error = info.unblocked_by.load(Ordering::Relaxed) == 2;
-                if with_error { End::Unblocked } else { End::TimedOut }
+    /// Passes messages on meanwhile. If the client sends too much, nobody could notice any more that it has gone. So then it
+    /// counts as gone.
+    async fn wait_for(
+        &mut self,
+        changes: &mut dyn ChangeWaiter,
+        deadline: Option<Instant>,
+    ) -> io::Result<End> {
+        let (max_ahead, is_subscribed) = (self.max_ahead(), self.session.is_subscribed());
+        loop {
+            // In this order: a client that has gone must not take an element.
+            let message = tokio::select! {
+                biased;
+                () = &mut self.killed => return Ok(End::Closed),
+                () = self.stream.read_ahead(max_ahead) => return Ok(End::Closed),
+                end = self.session.info.unblocked() => return Ok(end),
+                () = changes.next() => return Ok(End::Changed),
+                () = reached(deadline) => return Ok(End::TimedOut),
+                Some(message) = self.session.inbox.1.recv(), if is_subscribed => message,
+            };
+            if self.session.pass_on(message) == Flow::Close {
+                return Ok(End::Closed);
             }
-            () = self.stream.read_ahead(max_ahead) => End::Closed,
+            self.send().await?;
         }
     }
 
@@ -417,13 +417,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
             () = &mut self.killed => Ok(false),
             Some(message) = self.session.inbox.1.recv(), if is_subscribed => {
-                if self.session.check_token() == Flow::Close {
-                    return Ok(false);
-                }
-                self.session.inbox.0.note_taken(&message);
-                message.push(&mut self.session.reply);
-                self.session.take_messages();
-                Ok(true)
+                Ok(self.session.pass_on(message) == Flow::Continue)
             }
             () = reached(deadline) => Ok(false),
         }

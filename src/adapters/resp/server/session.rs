@@ -320,6 +320,7 @@ impl Session {
                 Err(no_room.into())
             }
             _ if command.name == "ping" && self.is_subscribed() && !self.reply.is_resp3 => {
+                self.await_messages().await;
                 self.reply.array(2);
                 self.reply.short_bulk("pong");
                 self.reply.short_bulk(arguments.get(1).copied().unwrap_or_default());

@@ -19,10 +19,11 @@ use crate::adapters::resp::commands::watched::{REFUSED, ReadWatchedKeys, Watched
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::scripts::engine::REDIS_VERSION;
-use crate::ports::{ClientError, RequestOptions};
+use crate::ports::{ClientApi, ClientError, RequestOptions};
 
 use super::messages::Mailbox;
 use super::session::{Flow, Queued, ReplyMode, Session, held_bytes};
+use super::waiting::{End, UNBLOCKED};
 
 type Called = Result<Flow, CommandError>;
 
@@ -99,10 +100,12 @@ impl Session {
             }
             SessionCall::SlowLog => self.slow_log(a)?,
             SessionCall::Subscribe => {
+                self.await_messages().await;
                 self.subscribe(a)?;
                 self.report_subscriptions().await;
             }
             SessionCall::Unsubscribe => {
+                self.await_messages().await;
                 self.unsubscribe(a);
                 self.report_subscriptions().await;
             }
@@ -298,30 +301,46 @@ impl Session {
         let ms = u64::try_from(ms).map_err(|_| CommandError::new("ERR timeout is negative"))?;
         let deadline = (ms > 0).then(|| Instant::now() + Duration::from_millis(ms));
         let mut count = 0;
-        loop {
-            // The call to the home node needs some time.
-            let left = deadline
-                .map(|at| at.saturating_duration_since(Instant::now()).max(10 * ASKED_EVERY));
-            let options = RequestOptions {
-                timeout: left.filter(|left| left.as_secs() == 0),
-                ..RequestOptions::default()
-            };
-            // One more at a time, since a call that times out tells nothing.
-            let (before, next) = (count, wanted.min(count + 1).try_into().unwrap_or(u32::MAX));
-            match self.services.api.wait_for_copies(next, options).await {
-                Err(ClientError::NoHomeNode | ClientError::Overloaded(_)) => {}
-                found => count = count.max(found? as usize),
+        let counted = {
+            let _blocked = self.info.block();
+            tokio::select! {
+                biased;
+                counted = count_copies(self.services.api.as_ref(), wanted, deadline, &mut count) => counted,
+                () = self.info.kill.cancelled() => Ok(()),
+                end = self.info.unblocked() => if matches!(end, End::Unblocked) { Err(UNBLOCKED) } else { Ok(()) },
             }
-            let is_over = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-            if count >= wanted || is_over || self.info.kill.is_cancelled() {
-                break;
-            }
-            if count == before {
-                sleep(ASKED_EVERY).await;
-            }
+        };
+        counted.map(|()| self.reply.count(count))
+    }
+}
+
+/// Raises `count` until so many other nodes have all earlier writes, or until the deadline. Cancel safe.
+async fn count_copies(
+    api: &dyn ClientApi,
+    wanted: usize,
+    deadline: Option<Instant>,
+    count: &mut usize,
+) -> Result<(), CommandError> {
+    loop {
+        // The call to the home node needs some time.
+        let left =
+            deadline.map(|at| at.saturating_duration_since(Instant::now()).max(10 * ASKED_EVERY));
+        let options = RequestOptions {
+            timeout: left.filter(|left| left.as_secs() == 0),
+            ..RequestOptions::default()
+        };
+        // One more at a time, since a call that times out tells nothing.
+        let (before, next) = (*count, wanted.min(*count + 1).try_into().unwrap_or(u32::MAX));
+        match api.wait_for_copies(next, options).await {
+            Err(ClientError::NoHomeNode | ClientError::Overloaded(_)) => {}
+            found => *count = before.max(found? as usize),
         }
-        self.reply.count(count);
-        Ok(())
+        if *count >= wanted || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            return Ok(());
+        }
+        if *count == before {
+            sleep(ASKED_EVERY).await;
+        }
     }
 }
 

@@ -5,24 +5,31 @@
     reason = "the number of arguments is checked before a command runs"
 )]
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::adapters::resp::commands::command::Command;
 use crate::adapters::resp::commands::context::is;
 use crate::adapters::resp::commands::permissions::check_access;
+use crate::adapters::resp::commands::watched::WatchedKeys;
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::Access;
+use crate::domain::{Access, QuorumSpec};
+use crate::ports::RequestOptions;
 
-use super::messages::check_name;
-use super::session::{SENT_BYTES, Session, held_bytes};
+use super::messages::{Delivery, check_name};
+use super::session::{Flow, SENT_BYTES, Session, held_bytes};
 use super::session_calls::unknown_subcommand;
 use super::shared::Shared;
 
 /// The maximum number of channels and patterns of a client.
 const MAX_SUBSCRIPTIONS: usize = 65_536;
+
+/// How long a subscriber waits for messages that are on their way from the home node.
+const MESSAGES_WITHIN: Duration = Duration::from_millis(250);
 
 impl Session {
     /// Subscribes to all of these channels or patterns. After an error, it has subscribed to none.
@@ -92,9 +99,7 @@ impl Session {
         for name in names {
             self.services.shared.subscribers.remove(&name, is_pattern, self.info.id);
             // All that have arrived come before the end of the subscription. Later, they would be taken for replies.
-            for _ in 0..self.inbox.1.len() {
-                self.take_message();
-            }
+            self.take_all_messages();
             let held = if is_pattern { &mut self.patterns } else { &mut self.channels };
             if held.remove(&name) {
                 self.subscribed_bytes -= held_bytes(&name);
@@ -143,6 +148,37 @@ impl Session {
             _ => return Err(unknown_subcommand("pubsub", a[1])),
         }
         Ok(())
+    }
+
+    /// Takes in all messages whose `PUBLISH` has returned, also through another node. They are ahead of the answer to any write.
+    pub(super) async fn await_messages(&mut self) {
+        let mut empty = self.batch_of(&[]);
+        empty.watched = Some(WatchedKeys::new());
+        let options = RequestOptions {
+            quorum: Some(QuorumSpec::ONE),
+            timeout: Some(MESSAGES_WITHIN),
+            ..RequestOptions::default()
+        };
+        // Without a home node, nothing is published.
+        self.services.api.run(Arc::new(empty), options).await.ok();
+        self.take_all_messages();
+    }
+
+    fn take_all_messages(&mut self) {
+        for _ in 0..self.inbox.1.len() {
+            self.take_message();
+        }
+    }
+
+    /// Adds a message that the connection has waited for to the reply, and those behind it.
+    pub(super) fn pass_on(&mut self, message: Delivery) -> Flow {
+        self.inbox.0.note_taken(&message);
+        let flow = self.check_token();
+        if flow == Flow::Continue {
+            message.push(&mut self.reply);
+            self.take_messages();
+        }
+        flow
     }
 
     /// Adds the messages that have arrived to the reply.

@@ -1,10 +1,19 @@
 //! Commands that wait for other clients or nodes.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+use futures_util::FutureExt;
 
 use crate::adapters::resp::commands::command::Command;
 use crate::adapters::resp::protocol::numbers::parse_float;
 use crate::adapters::resp::protocol::reply::CommandError;
+
+use super::clients::ClientInfo;
+
+pub(super) const UNBLOCKED: CommandError =
+    CommandError::new("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 
 /// How a wait for other clients ended.
 pub(super) enum End {
@@ -12,6 +21,39 @@ pub(super) enum End {
     TimedOut,
     Unblocked,
     Closed,
+}
+
+/// A client counts as blocked until this is dropped.
+pub(super) struct Blocked(Arc<ClientInfo>);
+
+impl Drop for Blocked {
+    fn drop(&mut self) {
+        self.0.is_blocked.store(false, Ordering::Relaxed);
+    }
+}
+
+impl ClientInfo {
+    pub(super) fn block(self: &Arc<Self>) -> Blocked {
+        // A `CLIENT UNBLOCK` that came too late for the last wait must not end this one.
+        self.unblock.notified().now_or_never();
+        self.is_blocked.store(true, Ordering::Relaxed);
+        Blocked(Arc::clone(self))
+    }
+
+    /// Completes when another client ends the wait of this one. Cancel safe.
+    pub(super) async fn unblocked(&self) -> End {
+        self.unblock.notified().await;
+        if self.unblocked_by.load(Ordering::Relaxed) == 2 { End::Unblocked } else { End::TimedOut }
+    }
+}
+
+/// The keys that a command takes from.
+pub(super) fn awaited_keys<'a>(
+    command: &Command,
+    arguments: &[&'a [u8]],
+) -> impl Iterator<Item = &'a [u8]> {
+    let has_target = matches!(command.name, "blmove" | "brpoplpush");
+    command.keys.of(arguments).into_iter().take(if has_target { 1 } else { usize::MAX })
 }
 
 /// How long a command waits; `None` means for ever.
