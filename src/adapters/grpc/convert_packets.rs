@@ -121,7 +121,7 @@ pub(super) fn decode_packet(bytes: Bytes) -> Result<Packet, Malformed> {
             is_in_sync: it.in_sync,
             is_relayed: it.relayed,
         })),
-        Kind::Takeover(term) => Message::Role(RoleMessage::Ask(term)),
+        Kind::Takeover(term) => Message::Role(RoleMessage::Takeover(term)),
         Kind::Agreed(it) => {
             Message::Role(RoleMessage::Agreed { term: it.term, limit: time(it.limit) })
         }
@@ -165,7 +165,7 @@ fn role_to_wire(message: RoleMessage) -> Kind {
             in_sync: it.is_in_sync,
             relayed: it.is_relayed,
         }),
-        RoleMessage::Ask(term) => Kind::Takeover(term),
+        RoleMessage::Takeover(term) => Kind::Takeover(term),
         RoleMessage::Agreed { term, limit } => {
             Kind::Agreed(wire::Agreed { term, limit: limit.as_nanos() })
         }

@@ -119,7 +119,12 @@ impl Waiter {
     }
 
     fn hold(&mut self, is_renewal: bool) {
-        self.place = (self.home(), Instant::now() + WaitingLines::RENEWED_EVERY);
+        let home = self.home();
+        if self.place.0 != home {
+            // That node may get the role again.
+            self.send(LineMessage::Leave);
+        }
+        self.place = (home, Instant::now() + WaitingLines::RENEWED_EVERY);
         self.send(LineMessage::Hold { keys: self.keys.clone(), since: self.since, is_renewal });
     }
 

@@ -327,7 +327,7 @@ impl HomeRole {
         match message {
             RoleMessage::Beat(beat) => self.on_beat(s, from, relay.is_none(), beat),
             RoleMessage::Answer(answer) => self.on_answer(s, from, relay.is_none(), answer),
-            RoleMessage::Ask(term) => self.on_ask(s, from, term),
+            RoleMessage::Takeover(term) => self.on_takeover(s, from, term),
             RoleMessage::Agreed { term, limit } => {
                 if let Some(asking) = self.asking.as_mut().filter(|it| it.term == term)
                     && s.voters.contains(&from)
@@ -452,11 +452,11 @@ impl HomeRole {
         let (open, agreed) = (s.voters.iter().copied().collect(), BTreeMap::new());
         self.asking = Some(Asking { term, until: s.now + wait, open, agreed, is_refused: false });
         for voter in &s.voters {
-            self.send(*voter, RoleMessage::Ask(term));
+            self.send(*voter, RoleMessage::Takeover(term));
         }
     }
 
-    fn on_ask(&mut self, s: &Situation, from: NodeId, term: u64) {
+    fn on_takeover(&mut self, s: &Situation, from: NodeId, term: u64) {
         let other = self.home().filter(|home| home.node != from);
         let is_again = term == self.term && self.vote.is_some_and(|(to, _)| to == from);
         let comes_first = self.asking.is_some() && self.me < from && !is_again;

@@ -21,7 +21,7 @@ pub enum RoleMessage {
     /// The answer to a heartbeat.
     Answer(Answered),
     /// The sender wants the role in this term.
-    Ask(u64),
+    Takeover(u64),
     /// The sender agrees.
     Agreed {
         /// The term that was asked for.

@@ -3,7 +3,7 @@
 //! The home node keeps the lines of all nodes. In each line, one client at a time has its turn: it is woken, and tries its
 //! command again. Then the turn passes on, as long as the key exists.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::domain::{Key, NodeId, Timestamp};
@@ -124,20 +124,19 @@ impl WaitingLines {
         woken
     }
 
-    /// Ends turns that take too long, and drops the places that were not renewed.
+    /// Drops the places that were not renewed. If a turn takes too long, all clients of that node lose their places until they
+    /// renew them. So a node that has failed costs one turn, however many clients it had.
     pub fn expire(&mut self, now: Duration, lives: impl Fn(&Key) -> bool) -> Vec<Ticket> {
-        let slow = self.turns.values_mut().filter(|turn| now >= turn.began + Self::LONGEST_TURN);
-        let mut ended = Vec::new();
-        for turn in slow {
-            turn.is_outdated = false;
-            ended.push((turn.ticket, false));
-        }
-        let gone = self.places.iter().filter(|(_, it)| now >= it.renewed + 3 * Self::RENEWED_EVERY);
-        ended.extend(gone.map(|(ticket, _)| (*ticket, true)));
-        ended
-            .into_iter()
-            .flat_map(|(ticket, leaves)| self.pass(ticket, leaves, now, &lives))
-            .collect()
+        let slow = self.turns.values().filter(|turn| now >= turn.began + Self::LONGEST_TURN);
+        let silent: BTreeSet<_> = slow.map(|turn| turn.ticket.node).collect();
+        let gone = self.places.iter().filter(|(ticket, place)| {
+            silent.contains(&ticket.node) || now >= place.renewed + 3 * Self::RENEWED_EVERY
+        });
+        let gone: Vec<_> = gone.map(|(ticket, _)| *ticket).collect();
+        let mut woken: Vec<_> =
+            gone.into_iter().flat_map(|ticket| self.pass(ticket, true, now, &lives)).collect();
+        woken.retain(|ticket| self.places.contains_key(ticket));
+        woken
     }
 
     fn begin_turn(
@@ -210,8 +209,8 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_client_holds_nobody_up_for_long() {
-        let (mut lines, key) = lines(&[1, 2], false);
+    fn the_clients_of_a_silent_node_hold_the_others_up_for_one_turn() {
+        let (mut lines, key) = lines(&[3, 1, 5, 2], false);
         lines.note(&key, NOW, |_| true);
         assert_eq!(lines.expire(WaitingLines::LONGEST_TURN / 2, |_| true), []);
         assert_eq!(lines.expire(WaitingLines::LONGEST_TURN, |_| true), [ticket(2)]);

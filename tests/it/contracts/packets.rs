@@ -120,7 +120,7 @@ pub fn every_packet() -> Vec<Packet> {
             is_relayed: true,
         }),
         RoleMessage::Answer(Answered { is_in_sync: true, is_relayed: true, ..Answered::default() }),
-        RoleMessage::Ask(4),
+        RoleMessage::Takeover(4),
         RoleMessage::Agreed { term: 4, limit },
         RoleMessage::Refused { term: 4, known: 3, relay_to: Some(home) },
         RoleMessage::Later(5),
@@ -211,7 +211,7 @@ async fn the_last_packets_arrive_when_a_transport_closes_and_the_peer_notices_th
     let (network, replica) = (Loopback::default(), FakeReplica::new(2, BLUE));
     let (peers, transport) =
         ([Peer { id: replica.me.id, addr: network.serve(&replica) }], network.transport(BLUE));
-    let beat = Packet { lane: Lane::Control, ..packet(Message::Role(RoleMessage::Ask(1))) };
+    let beat = Packet { lane: Lane::Control, ..packet(Message::Role(RoleMessage::Takeover(1))) };
     transport.send(&peers, &beat);
     eventually("it arrives", async || replica.seen().received.len() == 1).await;
     transport.send(&peers, &beat);

@@ -266,10 +266,10 @@ fn the_messages_of_a_script_keep_their_order_on_every_node() {
     for subscriber in &mut subscribers {
         subscriber.call("SUBSCRIBE news");
     }
-    let script = "for i = 1, 200 do redis.call('publish', 'news', i) end return 0";
+    let script = "for i = 1, 10001 do redis.call('publish', 'news', i) end return 0";
     assert_eq!(eval(&mut connect(&nodes[1]), script), Reply::Number(0));
     for subscriber in &mut subscribers {
-        for number in 1..=200 {
+        for number in 1..=10_001 {
             assert_eq!(subscriber.read().unwrap(), texts(["message", "news", &number.to_string()]));
         }
     }
@@ -332,6 +332,38 @@ fn a_blocked_client_gets_its_messages_and_another_node_can_unblock_it() {
         assert_eq!(other.call(&format!("CLIENT UNBLOCK {id} ERROR")), Reply::Number(1));
         client.read().unwrap().refused("UNBLOCKED");
     }
+}
+
+#[test]
+fn a_message_comes_before_the_element_that_was_pushed_after_it() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let [mut other, mut client] = [(); 2].map(|()| connect(&node));
+    pipeline(&mut client, &["HELLO 3", "SUBSCRIBE news"].map(str::to_owned));
+    block(&mut client, "BLPOP q 0", &node);
+    pipeline(
+        &mut other,
+        &["MULTI", "PUBLISH news hello", "RPUSH q job", "EXEC"].map(str::to_owned),
+    );
+    assert_eq!(client.read().unwrap(), texts(["message", "news", "hello"]));
+    assert_eq!(client.read().unwrap(), texts(["q", "job"]));
+}
+
+#[test]
+fn a_node_that_gets_the_role_again_keeps_no_element_for_clients_that_were_served_elsewhere() {
+    let nodes = three(&[]);
+    let [mut pusher, mut worker] = [0, 2].map(|i| connect(&nodes[i]));
+    let give_role = |to: usize| {
+        let moved =
+            nodes[to].client().call("POST", "/cluster/failover", &json!({ "id": id(&nodes[to]) }));
+        assert_eq!(moved.json()["status"], "success");
+    };
+    block(&mut worker, "BLPOP q 0", &nodes[2]);
+    give_role(1);
+    assert_eq!(pusher.call("RPUSH q one"), Reply::Number(1));
+    assert_eq!(worker.read().unwrap(), texts(["q", "one"]));
+    give_role(0);
+    assert_eq!(pusher.call("RPUSH q two"), Reply::Number(1));
+    assert_eq!(pusher.call("BLPOP q 0.01"), texts(["q", "two"]));
 }
 
 #[test]

@@ -318,11 +318,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         loop {
             let flow = self.session.handle(arguments).await;
             self.session.is_waiting = false;
-            if !self.session.reply.is_nothing_from(0) {
+            let has_found = !self.session.reply.is_nothing_from(0);
+            if has_found && !self.session.is_subscribed() {
                 return Ok(flow);
             }
-            let nothing = Bytes::copy_from_slice(&self.session.reply.bytes);
+            let reply = Bytes::from(std::mem::take(&mut self.session.reply.bytes));
             self.session.reply.truncate(0);
+            if has_found {
+                // What was published before the push comes first.
+                self.session.take_messages();
+                self.session.reply.append(reply);
+                return Ok(flow);
+            }
             let (changes, _blocked) = place.get_or_insert_with(|| {
                 let keys = awaited_keys(command, arguments);
                 let keys = keys.filter_map(|name| self.session.key(name).ok()).collect();
@@ -334,7 +341,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     continue;
                 }
                 End::Changed | End::Closed => return Ok(Flow::Close),
-                End::TimedOut => self.session.reply.append(nothing),
+                End::TimedOut => self.session.reply.append(reply),
                 End::Unblocked => self.session.reply.error(&UNBLOCKED),
             }
             return Ok(Flow::Continue);
@@ -360,7 +367,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 () = reached(deadline) => return Ok(End::TimedOut),
                 Some(message) = self.session.inbox.1.recv(), if is_subscribed => message,
             };
-            if self.session.pass_on(message) == Flow::Close {
+            if self.session.add_message(&message) == Flow::Close {
                 return Ok(End::Closed);
             }
             self.send().await?;
@@ -417,7 +424,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
             () = &mut self.killed => Ok(false),
             Some(message) = self.session.inbox.1.recv(), if is_subscribed => {
-                Ok(self.session.pass_on(message) == Flow::Continue)
+                Ok(self.session.add_message(&message) == Flow::Continue)
             }
             () = reached(deadline) => Ok(false),
         }

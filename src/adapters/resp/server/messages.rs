@@ -17,8 +17,7 @@ use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 
 use super::census::Topic;
 
-/// How many messages may wait for a client, and their length. One that reads more slowly is disconnected.
-const MAX_WAITING: usize = 10_000;
+/// The memory of the messages that may wait for a client. One that reads more slowly is disconnected.
 const MAX_WAITING_BYTES: usize = 32 << 20;
 
 /// The longest channel or pattern, in bytes.
@@ -101,7 +100,7 @@ impl Mailbox {
         budget: &ReplyBudget,
         close: CancellationToken,
     ) -> (Self, mpsc::Receiver<Delivery>) {
-        let (sender, receiver) = mpsc::channel(MAX_WAITING);
+        let (sender, receiver) = mpsc::channel(MAX_WAITING_BYTES / size_of::<Delivery>());
         let own = Mutex::new((0, budget.reservation()));
         let state = MailboxState { waiting_bytes: AtomicUsize::new(0), own, close };
         (Self { sender, state: Arc::new(state) }, receiver)

@@ -171,8 +171,8 @@ impl Session {
     }
 
     /// Adds a message that the connection has waited for to the reply, and those behind it.
-    pub(super) fn pass_on(&mut self, message: Delivery) -> Flow {
-        self.inbox.0.note_taken(&message);
+    pub(super) fn add_message(&mut self, message: &Delivery) -> Flow {
+        self.inbox.0.note_taken(message);
         let flow = self.check_token();
         if flow == Flow::Continue {
             message.push(&mut self.reply);
