@@ -119,6 +119,18 @@ impl Correction {
     }
 }
 
+/// How far to [set back](Correction::SetBack) a clock that is `ahead_ns` ahead, and on which the newest entry is `age_ns` old.
+///
+/// If that entry is only a little ahead of the other clocks, it may be right, and they may be behind. The clock then stops at
+/// this entry, and the others follow by rule 2.
+pub const fn set_back_ns(ahead_ns: u64, age_ns: u64) -> u64 {
+    if age_ns < ahead_ns && ahead_ns - age_ns <= LATEST_WINS_NS.unsigned_abs() {
+        age_ns
+    } else {
+        ahead_ns
+    }
+}
+
 /// A round of comparisons.
 #[derive(Debug)]
 pub struct ClockRound<'a> {
@@ -334,6 +346,14 @@ mod tests {
     const DRIFT: i64 = 500_000_000;
     const HOUR: i64 = 3_600_000_000_000;
     const ROUND: Duration = Duration::from_secs(2);
+
+    #[test]
+    fn a_clock_is_not_set_back_past_an_entry_that_is_only_a_little_ahead() {
+        const MINUTE: u64 = 60_000_000_000;
+        let set_back =
+            [0, 19, 20, 29, 31].map(|age| set_back_ns(30 * MINUTE, age * MINUTE) / MINUTE);
+        assert_eq!(set_back, [30, 30, 20, 29, 30]);
+    }
 
     #[test]
     fn clocks_of_newcomers_count_only_among_themselves() {

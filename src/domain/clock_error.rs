@@ -39,7 +39,7 @@ impl ClockError {
         let last_wrong = wrong.last().copied().unwrap_or(Timestamp::ZERO);
         let (mut periods, mut error_ns, mut latest) = (Vec::new(), measured_ns, now);
         for time in wrong.into_iter().rev() {
-            if earlier(time, error_ns) <= last_right && last_right < latest {
+            if earlier(time, error_ns) <= last_right {
                 error_ns = time.nanos_after(latest);
                 periods.push((time, error_ns));
             }
@@ -121,6 +121,12 @@ mod tests {
     #[test]
     fn without_writes_in_the_last_period_the_one_before_ends_now() {
         assert_eq!(corrected(5_000, &[11_010, 11_020], 10_000), [NOW - 10, NOW]);
+    }
+
+    /// The node follows a member whose clock is a little behind, so its last right timestamps seem wrong.
+    #[test]
+    fn timestamps_that_are_hardly_ahead_do_not_move_by_the_whole_error() {
+        assert_eq!(corrected(5_000, &[NOW + 20, NOW + 30], NOW), [NOW - 1, NOW]);
     }
 
     #[test]

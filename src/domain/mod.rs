@@ -55,6 +55,7 @@ pub use change_ring::{ChangeRing, ChangedKey};
 pub use clock::{ClockDrift, HybridClock, RESERVATION_NS, ReservationNeeded};
 pub use clock_discipline::{
     ClockDiscipline, ClockReading, ClockRound, ClockSample, Correction, exclude_joining_members,
+    set_back_ns,
 };
 pub use clock_error::ClockError;
 pub use cluster::{

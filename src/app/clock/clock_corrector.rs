@@ -15,7 +15,7 @@ use crate::app::membership::members::Members;
 use crate::app::repair::anti_entropy::AntiEntropy;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::store_scans::StoreScans;
-use crate::domain::{BucketSet, ClockError, KeyState, Timestamp};
+use crate::domain::{BucketSet, ClockError, KeyState, Timestamp, set_back_ns};
 use crate::ports::{Clock, LogError, LogRecord, OpLog};
 
 use super::hybrid_clock::{DurableHybridClock, Pause};
@@ -65,7 +65,7 @@ impl ClockCorrector {
         self.replica.fence().invalidate_comparisons(self.clock.uptime());
     }
 
-    /// Sets the node clock back by this much. If the writes in flight do not finish in time, it
+    /// Sets the node clock back by this much, or [a little less](set_back_ns). If the writes in flight do not finish in time, it
     /// changes nothing, and the next comparison of clocks tries again. `pause` is given if writes are
     /// already waiting.
     pub(crate) async fn begin(&self, by_ns: u64, pause: Option<Pause>) {
@@ -81,6 +81,8 @@ impl ClockCorrector {
             tracing::warn!("node clock not set back yet; writes are still in flight");
             return;
         };
+        let newest = self.replica.newest().await;
+        let by_ns = set_back_ns(by_ns, self.clock.now().nanos_after(newest));
         self.correct(-by_ns.cast_signed());
         // From here on nothing enters that is ahead of the right time.
         self.hlc.set_back(self.clock.now());

@@ -131,7 +131,7 @@ impl Replica {
     }
 
     /// The latest timestamp in the store. Costs a scan of all keys.
-    async fn newest(&self) -> Timestamp {
+    pub(crate) async fn newest(&self) -> Timestamp {
         let newest =
             |store: &Keyspace| store.records(KeyHash::ALL).map(|(_, it)| it.newest()).max();
         self.scans.run(&self.store, newest).await.unwrap_or_default()

@@ -144,6 +144,12 @@ fn writes_under_two_different_wrong_clocks_are_kept() {
     runner::run(1_628, TAIL).unwrap_or_else(|failed| panic!("{}", failed.report()));
 }
 
+/// In this seed, a node whose clock is half an hour ahead follows a member whose clock is five seconds behind.
+#[test]
+fn writes_under_a_right_clock_do_not_move_back_by_a_later_error() {
+    runner::run(1_487, TAIL).unwrap_or_else(|failed| panic!("{}", failed.report()));
+}
+
 #[test]
 fn the_same_seed_is_the_same_world() {
     for seed in 1..=2 {
