@@ -41,7 +41,7 @@ use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::settings::NodeSettings;
 use crate::app::runtime::tasks::Tasks;
 use crate::app::write::write_path::{WritePath, WriteState};
-use crate::domain::{Member, NodeId, Start};
+use crate::domain::{Member, NodeId, Start, Timestamp};
 use crate::ports::{ClientApi, LogError, NodeMetadata, Programs, Replayed, ReplicaApi};
 
 use super::coordinator::Coordinator;
@@ -300,6 +300,11 @@ impl Node {
     /// What this node holds, for a look at it. Changes that do not go through the node are neither logged nor replicated.
     pub fn keyspace(&self) -> &Arc<Keyspace> {
         self.replica.store()
+    }
+
+    /// The time on the node clock.
+    pub fn now(&self) -> Timestamp {
+        self.replica.hlc.now()
     }
 
     /// The settings that can be changed while the node runs.

@@ -453,21 +453,22 @@ impl Record {
 
     /// What a client needs who reads this: the own entry, the lifetime, and some parts.
     pub fn view(&self, target: &ReadTarget) -> KeyState {
-        let (key, mut state) = (target.key(), self.head());
+        // A map is built fastest from all its entries at once.
+        let (key, mut found) = (target.key(), Vec::new());
         let mut add = |item: Item<'_>| {
-            let name = item.name();
-            let parts =
-                item.cells().map(|cell| (key.part(name.as_deref(), cell.share), cell.to_entry()));
-            let parts: Vec<_> = parts.collect();
-            let bytes: usize = parts.iter().map(|(part, entry)| entry.payload_bytes(part)).sum();
-            state.parts.extend(parts);
+            let (name, mut bytes) = (item.name(), 0);
+            for cell in item.cells() {
+                let (part, entry) = (key.part(name.as_deref(), cell.share), cell.to_entry());
+                bytes += entry.payload_bytes(&part);
+                found.push((part, entry));
+            }
             bytes
         };
         let ReadTarget::Members { after, limit, .. } = target else {
             for item in Tier::ALL.into_iter().filter_map(|tier| self.item(tier, key.member())) {
                 add(item);
             }
-            return state;
+            return KeyState { parts: found.into_iter().collect(), ..self.head() };
         };
         let parts = self.parts().unwrap_or_default();
         // The first name that is larger than another one has a zero byte more.
@@ -476,11 +477,11 @@ impl Record {
         let mut tiers = Tier::ALL.map(|tier| {
             (tier, parts[tier].items(parts[tier].rank(Some(&first))..usize::MAX).peekable())
         });
-        let (mut last, mut left, mut bytes) = (None, *limit, 0);
+        let (mut last, mut through, mut left, mut bytes) = (None, None, *limit, 0);
         while let Some(name) = tiers.iter_mut().filter_map(|(_, items)| items.peek()?.name()).min()
         {
             if left == 0 || bytes >= MAX_PAGE_BYTES {
-                state.through = last.map(|last: Unpacked<'_>| key.part(Some(&last), None));
+                through = last.map(|last: Unpacked<'_>| key.part(Some(&last), None));
                 break;
             }
             let mut has_value = false;
@@ -493,7 +494,7 @@ impl Record {
             left -= usize::from(has_value);
             last = Some(name);
         }
-        state
+        KeyState { parts: found.into_iter().collect(), through, ..self.head() }
     }
 
     /// All its entries. Costs a copy of each.

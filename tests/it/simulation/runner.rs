@@ -98,7 +98,7 @@ async fn simulate(seed: u64, tail: usize) -> Result<Passed, Failed> {
         sessions: records.sessions,
         final_collections: cluster.final_collections(&records.collections),
         collections: records.collections,
-        kept_too_long: cluster.kept_too_long(),
+        kept_too_long: cluster.kept_too_long(records.clocks_wrong_since.is_some()),
         clocks_wrong_since: records.clocks_wrong_since,
         loses_data: records.loses_data,
         overruns: records.overruns.into_iter().chain(world.overruns()).collect(),

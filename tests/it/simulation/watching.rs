@@ -88,13 +88,15 @@ impl Cluster {
     }
 
     /// The keys whose memory is not free although they have expired, with the site.
-    pub fn kept_too_long(&self) -> Vec<(Site, Key)> {
+    pub fn kept_too_long(&self, had_wrong_clocks: bool) -> Vec<(Site, Key)> {
         // If all machines stood still, the clocks of their nodes follow the right time only after minutes.
         let now = self.world.now();
         let behind = self.places().values().map(|place| place.machine.stood_still(now)).max();
         let now = self.world.wall(-i64::try_from(behind.unwrap_or_default().as_nanos()).unwrap());
         let running = self.running();
         let all = running.iter().flat_map(|node| {
+            // The same if all nodes have restarted, and the first one had to take its time from its log.
+            let now = if had_wrong_clocks { now.min(node.node.now()) } else { now };
             kept_too_long(&node.store, now).into_iter().map(|key| (node.site, key))
         });
         all.collect()
