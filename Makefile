@@ -69,7 +69,7 @@ test-otel: ## The tests of the feature `otel`
 PARTS ?= check-macos doc openapi test-otel test-long redis-suite packaging debian containers upgrade \
 	sim faults forgetting dataset join traffic \
 	kills power-cuts syscalls damage large-log \
-	increments expiry hostile \
+	increments expiry hostile churn floors resident \
 	fuzz mutants
 
 # Needs root. It installs Debian packages, so run it on a machine or in a container for tests.
@@ -198,6 +198,27 @@ cluster-speed: ## What a cluster costs Redis clients beside redis-server with re
 	$(CARGO) build --profile dist --bin lally --example threads
 	benches/cluster.py --out $(RESULTS)/cluster.md $(OPTIONS)
 	target/dist/examples/threads
+
+# Needs python3, redis-server and redis-benchmark.
+.PHONY: eviction
+eviction: ## Hit rates of eviction algorithms, and the hit rate and CPU time of a full cache beside redis-server
+	$(CARGO) build --profile dist
+	benches/eviction.py --out $(RESULTS)/eviction.md $(OPTIONS)
+
+.PHONY: churn
+churn: ## A queue, a sliding window and a cache for 30 minutes, each on three nodes of which one is killed
+	$(CARGO) build --profile dist
+	benches/churn.py --parts queue window cache --out $(RESULTS)/churn.md $(OPTIONS)
+
+.PHONY: floors
+floors: ## The memory that 1,000,000 elements leave in a queue while a member is down
+	$(CARGO) build --profile dist
+	benches/churn.py --parts floors --out $(RESULTS)/floors.md $(OPTIONS)
+
+.PHONY: resident
+resident: ## Compare used_memory with the resident memory, before and after FLUSHALL
+	$(CARGO) build --profile dist
+	benches/churn.py --parts honest --out $(RESULTS)/resident.md $(OPTIONS)
 
 .PHONY: paths
 paths: ## How long each path of a request takes

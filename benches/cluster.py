@@ -88,6 +88,12 @@ class Process:
         stat = pathlib.Path(f"/proc/{self.process.pid}/stat").read_text()
         return sum(map(int, stat.rsplit(")", 1)[1].split()[11:15])) / speed.TICKS
 
+    def resident_bytes(self):
+        return int(pathlib.Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+    def output(self):
+        return (self.dir / "output").read_text()
+
 
 class Redis(Process):
     def __init__(self, stack, primary=None):
@@ -113,7 +119,12 @@ class Node(Process):
         user = self.grpc if os.geteuid() == 0 else os.geteuid()
         os.chown(self.dir, user, -1)
         super().start(user=user)
-        wait_until("a node is ready", lambda: self.get("/readyz"))
+        wait_until("a node is ready", self.is_ready)
+
+    def is_ready(self):
+        if self.process.poll() is not None:
+            sys.exit(f"a node has exited: {self.output()[-1000:]}")
+        return self.get("/readyz")
 
     def get(self, path):
         with urllib.request.urlopen(f"http://127.0.0.1:{self.http}{path}", timeout=5) as response:

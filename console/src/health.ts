@@ -1,5 +1,6 @@
 // The state of the cluster in one sentence, and what to do.
 import type { Cluster, OtherMember } from "./api";
+import type { Memory } from "./metrics";
 
 export interface Health {
   level: "good" | "warning" | "bad";
@@ -24,7 +25,7 @@ export function trouble(member: OtherMember): string | null {
   return null;
 }
 
-export function health(cluster: Cluster, notReady: string | null, memoryShare: number, isDiskFull: boolean): Health {
+export function health(cluster: Cluster, notReady: string | null, memory: Memory, isDiskFull: boolean): Health {
   if (notReady) {
     return { level: "bad", sentence: `This node is not ready: ${notReady}`, advice: "Use another node until it is." };
   }
@@ -33,16 +34,26 @@ export function health(cluster: Cluster, notReady: string | null, memoryShare: n
   }
   const members = cluster.members.filter((member) => member.state !== "left");
   const down = members.filter((member) => member.state === "down");
+  if (memory.isFull) {
+    const advice = "Remove keys, raise max_memory, or turn on eviction if this is a cache.";
+    return {
+      level: "bad",
+      sentence: "The memory of this node is full. Writes that need more are refused.",
+      advice: down.length > 0 ? `Start ${down.map(nameOf).join(", ")} again, so that tombstones can be dropped. ${advice}` : advice,
+    };
+  }
+  const slowed = "Memory is short, so writes are slowed down until tombstones are dropped.";
   if (down.length > 0) {
     const names = down.map(nameOf).join(", ");
     const all = members.length + 1;
     const noMajority = 2 * (all - down.length) <= all;
     return {
       level: noMajority ? "bad" : "warning",
-      sentence: `${all - down.length} of ${all} members are up. ${names} ${down.length > 1 ? "are" : "is"} down.${noMajority ? " Requests with a quorum of majority fail." : ""}`,
+      sentence: `${all - down.length} of ${all} members are up. ${names} ${down.length > 1 ? "are" : "is"} down.${noMajority ? " Requests with a quorum of majority fail." : ""}${memory.isSlowed ? ` ${slowed}` : ""}`,
       advice: "Start it again. If it will never come back, have it forgotten on the page Nodes.",
     };
   }
+  if (memory.isSlowed) return { level: "warning", sentence: slowed, advice: "Raise max_memory." };
   const troubled = members.map((member) => ({ member, what: trouble(member) })).find(({ what }) => what);
   if (troubled) {
     return {
@@ -51,11 +62,11 @@ export function health(cluster: Cluster, notReady: string | null, memoryShare: n
       advice: "It gets the missing data by itself. Do not stop other nodes meanwhile.",
     };
   }
-  if (memoryShare > 0.9) {
+  if (memory.liveShare > 0.9) {
     return {
       level: "warning",
-      sentence: `The memory of this node is ${Math.floor(100 * memoryShare)} % full. At 100 % it refuses new values.`,
-      advice: "Remove keys, let them expire, or raise max_memory.",
+      sentence: `The memory of this node is ${Math.floor(100 * memory.liveShare)} % full. At 100 % it refuses new values.`,
+      advice: "Remove keys, let them expire, raise max_memory, or turn on eviction if this is a cache.",
     };
   }
   const offset = members.find((member) => Math.abs(member.clock_offset_ms ?? 0) > 250);

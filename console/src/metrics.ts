@@ -22,6 +22,19 @@ export function value(metrics: Metrics, name: string): number | undefined {
   return metrics.get(name)?.[0]?.value;
 }
 
+export interface Memory {
+  /** The share of `max_memory` that live data takes. Garbage does not count, because it goes away by itself. */
+  liveShare: number;
+  isFull: boolean;
+  isSlowed: boolean;
+}
+
+export function memory(metrics: Metrics): Memory {
+  const of = (name: string) => value(metrics, `lally_memory_${name}`) ?? 0;
+  const limit = of("limit_bytes");
+  return { liveShare: limit ? (of("bytes") - of("garbage_bytes")) / limit : 0, isFull: of("full") === 1, isSlowed: of("slowed") === 1 };
+}
+
 export const CALLS = ["get", "add", "remove", "expire", "batch", "keys"];
 
 /** One point of the charts. */
@@ -35,6 +48,12 @@ export interface Point {
   /** Requests per second that failed, or missed their quorum. */
   errors: number;
   memory: number;
+  garbage: number;
+  /** The percentage of reads that found their key; null if there were none. */
+  hitRate: number | null;
+  /** Keys per second. */
+  evicted: number;
+  expired: number;
 }
 
 /** The difference of two samples that were taken `seconds` apart. */
@@ -47,6 +66,8 @@ export function point(before: Metrics, now: Metrics, seconds: number, time: numb
   const requests = "lally_requests_total";
   const counted = (labels: Record<string, string>) => CALLS.includes(labels.call ?? "");
   const isError = (labels: Record<string, string>) => counted(labels) && labels.status !== "success";
+  const total = (name: string) => rate(`lally_${name}_total`, () => true);
+  const reads = total("hits") + total("misses");
   return {
     time,
     rates: CALLS.map((call) => rate(requests, (labels) => labels.call === call)),
@@ -54,6 +75,10 @@ export function point(before: Metrics, now: Metrics, seconds: number, time: numb
     p99: percentile(before, now, 0.99),
     errors: rate(requests, isError),
     memory: value(now, "lally_memory_bytes") ?? 0,
+    garbage: value(now, "lally_memory_garbage_bytes") ?? 0,
+    hitRate: reads > 0 ? (100 * total("hits")) / reads : null,
+    evicted: total("evicted"),
+    expired: total("expired"),
   };
 }
 

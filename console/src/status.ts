@@ -1,7 +1,7 @@
 // What the node says of itself and its cluster, asked again every two seconds while the page can be seen.
 import { useEffect, useState } from "preact/hooks";
 import { type Access, ApiError, type Cluster, call, notReady, text } from "./api";
-import { type Metrics, type Point, parse, point, value } from "./metrics";
+import { type Metrics, type Point, parse, point } from "./metrics";
 
 const INTERVAL_MS = 2_000;
 const TIMEOUT_MS = 5_000;
@@ -100,10 +100,4 @@ export async function follow() {
     if (!document.hidden) await sampleNow();
     await new Promise((resolve) => setTimeout(resolve, INTERVAL_MS));
   }
-}
-
-/** The share of `max_memory` that is in use. */
-export function memoryShare(metrics: Metrics | null): number {
-  const [used, limit] = ["lally_memory_bytes", "lally_memory_limit_bytes"].map((name) => metrics && value(metrics, name));
-  return used && limit ? used / limit : 0;
 }

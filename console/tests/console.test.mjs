@@ -67,7 +67,7 @@ test("a browser that opens the node sees the health of its cluster", async () =>
   assert.equal(await members.count(), 4);
   assert.equal(await members.getByText("up to date").count(), 3);
   await eventually("every member says how much memory it uses", async () => (await members.getByText(/KiB|MiB|\d B$/).count()) === 3);
-  await eventually("the charts are drawn", async () => (await page.locator("figure.chart canvas").count()) === 4);
+  await eventually("the charts are drawn", async () => (await page.locator("figure.chart canvas").count()) === 6);
   await done();
 });
 
@@ -86,6 +86,25 @@ test("the home node and its term are shown, also after a failover", async () => 
   const json = { node: { ...node, home: false }, members: [], keys: 0, term: 7 };
   await page.route("**/cluster", (route) => route.fulfill({ json }));
   await page.getByText("This node hears no home node. The last term is 7.").waitFor();
+  await done();
+});
+
+test("a full or slowed node says what to do, and garbage alone is no warning", async () => {
+  const { page, done } = await open(`${three.nodes[0].url}/console`);
+  let gauges;
+  await page.route("**/metrics", (route) => {
+    const lines = Object.entries({ limit_bytes: 100, bytes: 95, ...gauges }).map(([name, value]) => `lally_memory_${name} ${value}`);
+    return route.fulfill({ body: lines.join("\n") });
+  });
+  for (const [now, ...texts] of [
+    [{ full: 1 }, "The memory of this node is full.", "turn on eviction if this is a cache"],
+    [{ slowed: 1 }, "writes are slowed down", "Raise max_memory."],
+    [{ garbage_bytes: 2 }, "The memory of this node is 93 % full."],
+    [{ garbage_bytes: 15 }, "All 3 members are up"],
+  ]) {
+    gauges = now;
+    for (const text of texts) await page.getByText(text).waitFor();
+  }
   await done();
 });
 

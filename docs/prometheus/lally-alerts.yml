@@ -58,12 +58,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the 99th percentile latency of {{ $labels.call }} is above 250 ms; its log messages name the slow requests"
+      # Garbage goes away by itself, and eviction keeps the live data of a cache at 80%.
       - alert: LallyMemoryNearLimit
-        expr: lally_memory_bytes > 0.9 * lally_memory_limit_bytes
+        expr: lally_memory_bytes - lally_memory_garbage_bytes > 0.9 * lally_memory_limit_bytes
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has less than a tenth of max_memory left"
+          summary: "{{ $labels.instance }} has less than a tenth of max_memory left for live data"
+      - alert: LallyMemoryFull
+        expr: lally_memory_full == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "the memory of {{ $labels.instance }} is full, so it refuses writes; remove keys, raise max_memory, or turn on eviction if this is a cache"
+      - alert: LallyMemorySlowed
+        expr: avg_over_time(lally_memory_slowed[5m]) > 0.5
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} slows writes down because tombstones fill its memory; bring back members that are down, or raise max_memory"
       - alert: LallyDiskBehind
         expr: lally_log_unsynced_seconds > 1.5
         for: 1m

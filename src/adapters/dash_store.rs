@@ -140,6 +140,10 @@ impl Store for DashStore {
         if growth == 0 {
             return;
         }
+        // The slots of removed records are not always used again. So a map also grows when keys only come and go.
+        if growth < 0 && map.records.len() * 5 < map.records.capacity() * 2 {
+            map.records.shrink_to_fit();
+        }
         let len = len.fetch_add(growth.cast_unsigned(), Ordering::AcqRel);
         if len >= MAX_RECORDS && map.records.len() > MAX_RECORDS {
             drop(map);

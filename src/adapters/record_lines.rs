@@ -23,7 +23,7 @@ use super::entry_json::{JsonBytes, JsonValue, time_text};
 pub const MAX_LINE_BYTES: u64 = 6 * (2 * MAX_VALUE_BYTES as u64 + 72 * 1_024);
 
 const KINDS: &str =
-    "write, freed, lifetime, tombstone, clock_bound, horizon, expunged or restamped";
+    "write, freed, lifetime, tombstone, floor, clock_bound, horizon, expunged or restamped";
 
 /// The fields, in the order in which they are written.
 #[derive(Debug, Serialize, Deserialize)]
@@ -59,6 +59,9 @@ struct Line<'a> {
     /// The end of the life before a lifetime.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     after: Option<Cow<'a, str>>,
+    /// How far a floor reaches.
+    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    through: Option<Cow<'a, str>>,
     /// The new timestamp of a restamped version.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     restamped: Option<Cow<'a, str>>,
@@ -78,6 +81,7 @@ pub fn encode(record: &LogRecord, out: &mut Vec<u8>) {
     let (kind, key, value, timestamp, node) = match record {
         LogRecord::Write(KeyedEntry { key, entry }) => {
             let kind = match entry.value() {
+                None if entry.stated_time().is_some() => "floor",
                 None => "tombstone",
                 Some(value) if value.kind() == ValueKind::Lifetime => "lifetime",
                 Some(value) if value.is_freed() => "freed",
@@ -99,6 +103,7 @@ pub fn encode(record: &LogRecord, out: &mut Vec<u8>) {
         LogRecord::Restamped { timestamp, .. } => Some(time_text(*timestamp).into()),
         _ => None,
     };
+    let floor = record.as_write().filter(|_| kind == "floor");
     let freed = value.filter(|_| kind == "freed");
     let hash = freed.and_then(|value| value.as_bytes().first_chunk());
     let member = key.and_then(Key::member);
@@ -118,6 +123,7 @@ pub fn encode(record: &LogRecord, out: &mut Vec<u8>) {
         expires: value.and_then(Value::until).map(|until| time_text(until).into()),
         timestamp: time_text(timestamp).into(),
         node: node.map(|node| node.to_string().into()),
+        through: floor.and_then(|it| it.entry.stated_time()).map(|it| time_text(it).into()),
         restamped,
     };
     // This cannot fail: memory accepts every write, and JSON can represent every line.
@@ -148,6 +154,7 @@ pub fn decode(line: &[u8]) -> Result<LogRecord, String> {
         "freed" => "key, was, timestamp and node, and perhaps hash and expires",
         "lifetime" => "key, timestamp and node, and perhaps expires",
         "tombstone" | "expunged" => "key, timestamp and node",
+        "floor" => "key, share, timestamp, node and through",
         "restamped" => "key, timestamp, node and restamped",
         "clock_bound" | "horizon" => "timestamp alone",
         other => return Err(format!("unknown kind {other:?}; expected {KINDS}")),
@@ -156,6 +163,8 @@ pub fn decode(line: &[u8]) -> Result<LogRecord, String> {
     let is_freed = line.kind == "freed";
     let may_expire = is_freed || matches!(line.kind.as_ref(), "write" | "lifetime");
     if line.restamped.is_some() != (line.kind == "restamped")
+        || (line.through.is_some() && line.share.is_some()) != (line.kind == "floor")
+        || (line.through.is_some() && line.share.is_none())
         || line.was.is_some() != is_freed
         || (line.hash.is_some() && !is_freed)
         || (line.expires.is_some() && !may_expire)
@@ -173,7 +182,7 @@ pub fn decode(line: &[u8]) -> Result<LogRecord, String> {
         return Ok(record(timestamp));
     }
     let (Some(key), Some(node)) = (&line.key, &line.node) else { return Err(expected()) };
-    let mut key = key.to_key().map_err(|error| error.to_string())?;
+    let mut key = Key::of_any_kind(key.as_bytes()).map_err(|error| error.to_string())?;
     if let Some(member) = &line.member {
         key = key.with_member(member.as_bytes()).map_err(|error| error.to_string())?;
     }
@@ -205,7 +214,9 @@ pub fn decode(line: &[u8]) -> Result<LogRecord, String> {
             let after = line.after.as_deref().map(parse).transpose()?;
             Entry::live(version, Value::later_lifetime(after, until))
         }
-        ("tombstone", None) => Entry::tombstone(version),
+        ("tombstone" | "floor", None) => {
+            Entry::removal(version, line.through.as_deref().map(parse).transpose()?)
+        }
         ("expunged", None) => return Ok(LogRecord::Expunged { key, version }),
         ("restamped", None) => {
             let timestamp = parse(line.restamped.as_deref().unwrap_or_default())?;

@@ -30,14 +30,14 @@ use crate::app::runtime::tasks::Tasks;
 use crate::app::watching::watcher::Watcher;
 use crate::app::write::write_path::{Request, WritePath};
 use crate::domain::{
-    Content, Forgotten, Home, Key, KeyPage, MemberState, NodeId, QuorumSpec, StopCheck,
-    StopCheckMember, StopRisk, Value,
+    Content, Eviction, Forgotten, Home, InternalKey, Key, KeyPage, MemberState, NodeId, QuorumSpec,
+    StopCheck, StopCheckMember, StopRisk, Value,
 };
 use crate::ports::{
     Answer, BackupStream, ChangeStream, ChangeWaiter, ClientApi, ClientError, ClusterStatus,
     Command, CommandResult, Compacted, Consistency, ExpiryCondition, FailoverError, ForgetError,
-    KeyCopy, Listing, LogLevel, MemberListing, MemberPage, NoLogLevel, NodeStats, OpKind, OpLog,
-    Operation, Origin, PeerTransport, Program, ProgramAnswer, RequestOptions, Watch,
+    KeyCopy, Listing, LogLevel, Lookups, MemberListing, MemberPage, NoLogLevel, NodeStats, OpKind,
+    OpLog, Operation, Origin, PeerTransport, Program, ProgramAnswer, RequestOptions, Watch,
 };
 
 /// The warning of a node that is ready although its disk is full.
@@ -50,6 +50,11 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 /// logs.
 const fn extra_time(bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64 >> 21)
+}
+
+/// How long a write waits for memory. It keeps half of its time.
+fn patience(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now()) / 2
 }
 
 /// Answers the clients of this node.
@@ -85,6 +90,7 @@ impl ClientApi for Coordinator {
         if answer.value.is_none() {
             self.replica.check_type(&key)?;
         }
+        self.note_read(&key, answer.value.is_some());
         if !self.hooks.is_empty() {
             answer.wait_times.hooks = hooks;
             self.hooks.after_read(&key, answer.value.is_some());
@@ -114,6 +120,7 @@ impl ClientApi for Coordinator {
             None => value,
         };
         let hooks = self.ask_hooks(OpKind::Add, &key, Some(&value)).await?;
+        self.writes.memory.admit(patience(deadline)).await?;
         let command = Command::Write(key, Content::Live(value), options.condition);
         self.write(command, options, deadline, hooks).await
     }
@@ -140,6 +147,7 @@ impl ClientApi for Coordinator {
         let limits = self.live.limits();
         let deadline = self.check_request(&options, &limits)?;
         let hooks = self.ask_hooks(OpKind::Increment, &key, None).await?;
+        self.writes.memory.admit(patience(deadline)).await?;
         self.write(Command::Increment(key, by), options, deadline, hooks).await
     }
 
@@ -152,7 +160,10 @@ impl ClientApi for Coordinator {
         let deadline = self.check_request(&options, &limits)?;
         self.ask_hooks(OpKind::Get, &page.key, None).await?;
         let quorum = options.quorum.unwrap_or(limits.read_quorum);
-        self.reader.members(page, quorum, deadline, options.trace).await
+        let key = page.key.clone();
+        let found = self.reader.members(page, quorum, deadline, options.trace).await?;
+        self.note_read(&key, !found.members.is_empty());
+        Ok(found)
     }
 
     async fn remove(&self, key: Key, options: RequestOptions) -> Result<Answer, ClientError> {
@@ -178,11 +189,26 @@ impl ClientApi for Coordinator {
         options: RequestOptions,
     ) -> Result<ProgramAnswer, ClientError> {
         let limits = self.live.limits();
-        let deadline = self.check_request(&options, &limits)? + extra_time(program.bytes());
+        let deadline = || {
+            Ok::<_, ClientError>(
+                self.check_request(&options, &limits)? + extra_time(program.bytes()),
+            )
+        };
+        let (mut until, memory) = (deadline()?, &self.writes.memory);
+        if program.grows() && memory.delay(patience(until)).await {
+            if memory
+                .wait_while_overflowing(|| self.lifecycle.check_serves_clients().is_err())
+                .await
+            {
+                until = deadline()?;
+            }
+            memory.check_garbage()?;
+        }
         let quorum = if program.writes() { limits.write_quorum } else { limits.read_quorum };
         let command = Command::Program(program, Arc::clone(self.hooks.own()));
-        let request = self.request(command, options, options.quorum.unwrap_or(quorum), deadline);
-        let CommandResult { answer, reply, for_hooks } = self.writes.run(request).await?;
+        let request = self.request(command, options, options.quorum.unwrap_or(quorum), until);
+        let CommandResult { answer, reply, for_hooks, lookups } = self.writes.run(request).await?;
+        self.writes.memory.count(lookups);
         if let Some((hook, reason)) = for_hooks.veto {
             return Err(self.hooks.veto(&hook, reason));
         }
@@ -203,6 +229,16 @@ impl ClientApi for Coordinator {
         let result =
             self.writes.run(self.request(Command::Wait, options, quorum, deadline)).await?;
         Ok(result.answer.achieved.saturating_sub(1))
+    }
+
+    async fn set_eviction(&self, policy: Option<Eviction>) -> Result<(), ClientError> {
+        let options = RequestOptions { quorum: Some(QuorumSpec::All), ..RequestOptions::default() };
+        let deadline = self.check_request(&options, &self.live.limits())?;
+        let content =
+            policy.map_or(Content::Tombstone, |it| Content::Live(Value::new(it.to_string())));
+        let command = Command::Write(InternalKey::Eviction.key(), content, None);
+        // Members that do not answer get it later.
+        self.write(command, options, deadline, Duration::ZERO).await.map(drop)
     }
 
     async fn ask_all(&self, question: Bytes) -> Vec<Bytes> {
@@ -246,7 +282,8 @@ impl ClientApi for Coordinator {
         self.members.check_joined()?;
         // Reads and removals still work. If the disks of all nodes are full, no other
         // node can do more.
-        Ok(self.log.stats().is_full.then(|| DISK_FULL.to_owned()))
+        let warning = self.log.stats().is_full.then_some(DISK_FULL);
+        Ok(warning.or_else(|| self.writes.memory.state().advice()).map(str::to_owned))
     }
 
     fn cluster(&self) -> ClusterStatus {
@@ -312,6 +349,18 @@ impl Coordinator {
         self.lifecycle.check_joined_or_relaying(&self.members)?;
         let timeout = options.timeout.unwrap_or(limits.request_timeout).min(MAX_TIMEOUT);
         Ok(Instant::now() + timeout)
+    }
+
+    /// Counts a read of a key, also for eviction.
+    fn note_read(&self, key: &Key, is_found: bool) {
+        let guard = &self.writes.memory;
+        guard.count(Lookups { hits: is_found.into(), misses: (!is_found).into() });
+        if is_found
+            && guard.eviction() != Eviction::None
+            && let Some(record) = self.replica.store().record(key)
+        {
+            guard.note_read(&record, self.replica.hlc.now(), || self.writes.role.view().is_me);
+        }
     }
 
     /// Does the same for a request that this node answers alone, so that it needs all data.

@@ -191,5 +191,6 @@ pub(crate) fn announced(sender: Member, members: Vec<Member>) -> Announcement {
         version: "1.2.3".into(),
         called: String::new(),
         is_complete: false,
+        max_memory: 0,
     }
 }

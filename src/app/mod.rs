@@ -13,6 +13,7 @@ mod hooks;
 mod joining;
 mod log;
 mod membership;
+mod memory;
 mod read;
 mod repair;
 mod replica;

@@ -23,6 +23,7 @@ use crate::app::joining::join::Joining;
 use crate::app::log::compactor::Compactor;
 use crate::app::membership::members::Members;
 use crate::app::membership::reachability::Reachability;
+use crate::app::memory::memory_guard::MemoryGuard;
 use crate::app::read::hedge::Hedge;
 use crate::app::read::read::Reader;
 use crate::app::repair::anti_entropy::AntiEntropy;
@@ -41,7 +42,7 @@ use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::settings::NodeSettings;
 use crate::app::runtime::tasks::Tasks;
 use crate::app::write::write_path::{WritePath, WriteState};
-use crate::domain::{Member, NodeId, Start, Timestamp};
+use crate::domain::{Member, NodeId, Pressure, Start, Timestamp};
 use crate::ports::{ClientApi, LogError, NodeMetadata, Programs, Replayed, ReplicaApi};
 
 use super::coordinator::Coordinator;
@@ -217,6 +218,11 @@ impl Node {
         let compactor =
             Arc::new(Compactor { replica: Arc::clone(&replica), log: Arc::clone(&parts.log) });
         let live = Arc::new(LiveSettings::new((&settings).into()));
+        let memory = Arc::new(MemoryGuard::new(
+            Arc::clone(&keyspace),
+            Arc::clone(&live),
+            Arc::clone(&members),
+        ));
         let process = settings.random_seed ^ me.id.as_u64() ^ me.generation.rotate_right(24);
         let writes = Arc::new(WritePath {
             lifecycle: Arc::clone(&lifecycle),
@@ -228,6 +234,7 @@ impl Node {
             metadata: Arc::clone(&parts.metadata),
             hooks: Arc::clone(&hooks),
             live: Arc::clone(&live),
+            memory,
             tasks: tasks.clone(),
             peer_timeout: settings.peer_timeout,
             mail: Mail::new(process, Arc::clone(&members), Arc::clone(&parts.transport)),
@@ -365,8 +372,14 @@ impl Node {
             (Arc::clone(&self.anti_entropy), self.settings.anti_entropy_interval);
         let random_seed = self.settings.random_seed;
         self.tasks.spawn_loop(async move { anti_entropy.run(interval, random_seed).await });
-        let replica = Arc::clone(&self.replica);
-        self.tasks.spawn_loop(async move { replica.run_expiry().await });
+        let (replica, guard) =
+            (Arc::clone(&self.replica), Arc::clone(&self.coordinator.writes.memory));
+        let is_short = move || guard.shared().pressure() >= Pressure::Short;
+        self.tasks.spawn_loop(async move { replica.run_expiry(is_short).await });
+        let (replica, members) = (Arc::clone(&self.replica), Arc::clone(&self.members));
+        let knows_nobody = move || members.view().others().next().is_none();
+        self.tasks.spawn_loop(async move { replica.run_sweeps(knows_nobody).await });
+        self.tasks.spawn_loop(Arc::clone(&self.coordinator.writes).run_memory_guard());
         let digest_checker = Arc::clone(&self.coordinator.digest_checker);
         self.tasks.spawn_loop(async move { digest_checker.run().await });
         let collector = TombstoneGc {
@@ -376,7 +389,9 @@ impl Node {
             transport: Arc::clone(&self.parts.transport),
             clock: Arc::clone(&self.clock) as _,
             grace: self.settings.tombstone_grace,
+            min_absence: self.settings.min_absence,
             max_absence: self.settings.max_absence,
+            guard: Arc::clone(&self.coordinator.writes.memory),
         };
         self.tasks.spawn_loop(collector.run(random_seed));
         let joining = Joining {
@@ -498,6 +513,7 @@ impl Node {
     /// Serves without joining a cluster.
     pub(crate) fn serve_at_once(&self) {
         self.lifecycle.advance(LifecycleStage::Serving);
+        self.members.set_from_other_cluster(false);
         if self.members.view().peers().next().is_none() {
             self.coordinator.writes.start_role();
         }

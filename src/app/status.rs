@@ -1,7 +1,7 @@
 //! What a node says about itself and its cluster.
 
 use crate::app::membership::members::VERSION;
-use crate::domain::{MemberState, MemberView, Timestamp};
+use crate::domain::{InternalKey, MemberState, MemberView, Timestamp};
 use crate::ports::{ClusterStatus, MemberStatus, NodeStats, NodeStatus, PeerStats};
 
 use super::coordinator::Coordinator;
@@ -32,6 +32,11 @@ impl Coordinator {
         NodeStats {
             store: self.replica.store().stats(),
             memory_limit: self.live.limits().max_memory,
+            memory_state: self.writes.memory.state(),
+            eviction: self.writes.memory.eviction(),
+            lookups: self.writes.memory.lookups(),
+            evicted: self.evicted(),
+            delayed_writes: self.writes.memory.delayed(),
             log: self.log.stats(),
             read_repairs: self.repair.repaired(),
             hints_delivered: self.handoff.delivered(),
@@ -51,6 +56,12 @@ impl Coordinator {
             reloads: self.live.counts(),
             deliveries: self.hooks.deliveries(),
         }
+    }
+
+    fn evicted(&self) -> u64 {
+        let record = self.replica.store().record(&InternalKey::Evicted.key());
+        let count = record.and_then(|it| it.found(None, self.replica.hlc.now())?.value.as_number());
+        count.and_then(|count| count.try_into().ok()).unwrap_or(0)
     }
 
     /// The other members, as this node sees them.

@@ -47,6 +47,11 @@ impl ChangeRing {
         }
     }
 
+    /// Drops all changes, and leaves a gap. So everybody has to read all keys again.
+    pub fn reset(&mut self) {
+        *self = Self { first: self.end() + 1, ..Self::default() };
+    }
+
     /// The number of the next change.
     pub fn end(&self) -> u64 {
         self.first + self.keys.len() as u64

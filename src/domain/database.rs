@@ -14,13 +14,14 @@ pub fn database_prefix(db: u32) -> Vec<u8> {
     if db == 0 { Vec::new() } else { format!("\0db{db}\0").into_bytes() }
 }
 
-/// The database of a key, and its name there.
+/// The database of a key, and its name there. [Internal keys](super::InternalKey) are in number [`DATABASES`].
 pub fn split_database(key: &[u8]) -> (u32, &[u8]) {
     match key {
         [0, b'd', b'b', digit @ b'1'..=b'9', 0, name @ ..] => (u32::from(digit - b'0'), name),
         [0, b'd', b'b', b'1', digit @ b'0'..=b'5', 0, name @ ..] => {
             (10 + u32::from(digit - b'0'), name)
         }
+        [0, ..] if key.starts_with(super::internal_key::PREFIX) => (DATABASES, key),
         _ => (0, key),
     }
 }

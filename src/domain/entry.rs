@@ -7,7 +7,7 @@
 //! Versions are unique by construction. If two entries share one anyway, for example because a data directory
 //! was cloned, a fixed order of their contents decides. So replicas still end up equal.
 
-use super::{Key, Timestamp, Value, ValueKind, Version};
+use super::{Floor, InternalKey, Key, Timestamp, Value, ValueKind, Version};
 
 /// The register of a key that an entry belongs to. `data/merge.rs` explains how they work together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -26,6 +26,8 @@ pub enum Content {
     Live(Value),
     /// The key was removed.
     Tombstone,
+    /// A [floor](super::Floor) that reaches up to this time. It counts as a tombstone.
+    Floor(Timestamp),
 }
 
 /// One version of a key.
@@ -42,7 +44,7 @@ impl Content {
     pub const fn value(&self) -> Option<&Value> {
         match self {
             Self::Live(value) => Some(value),
-            Self::Tombstone => None,
+            Self::Tombstone | Self::Floor(_) => None,
         }
     }
 }
@@ -56,6 +58,16 @@ impl Entry {
     /// A removal.
     pub const fn tombstone(version: Version) -> Self {
         Self { version, content: Content::Tombstone }
+    }
+
+    /// An entry without a value, as logs and messages have it: a tombstone, or a floor if it has a time.
+    pub fn removal(version: Version, through: Option<Timestamp>) -> Self {
+        Self { version, content: through.map_or(Content::Tombstone, Content::Floor) }
+    }
+
+    /// The time that logs and messages have beside the value: when it expires, or how far a floor reaches.
+    pub fn stated_time(&self) -> Option<Timestamp> {
+        if let Content::Floor(through) = self.content { Some(through) } else { self.until() }
     }
 
     /// A lifetime that ends at this time, or never.
@@ -86,7 +98,7 @@ impl Entry {
 
     /// Whether this records a removal.
     pub const fn is_tombstone(&self) -> bool {
-        matches!(self.content, Content::Tombstone)
+        self.value().is_none()
     }
 
     /// Bytes of the key and the value.
@@ -135,7 +147,8 @@ impl Entry {
 
 /// See [`KeyedEntry::effective_time`].
 pub(super) fn effective_time(key: &Key, entry: &Entry) -> Timestamp {
-    key.share().map_or(entry.version.timestamp, |share| share.begun)
+    let share = key.share().filter(|_| !entry.is_tombstone());
+    share.map_or(entry.version.timestamp, |share| share.begun)
 }
 
 /// An entry with its key, as sent between nodes and written to the log.
@@ -157,6 +170,11 @@ impl KeyedEntry {
     /// this is when the share was begun. Nobody knows which of the increments in it came later.
     pub fn effective_time(&self) -> Timestamp {
         effective_time(&self.key, &self.entry)
+    }
+
+    /// Whether it removes other keys or members than its own: it is a floor or a flush mark.
+    pub fn covers_others(&self) -> bool {
+        Floor::of(self).is_some() || InternalKey::flushed_by(self).is_some()
     }
 
     /// Bytes of the key and the value. Limits and batches count these.

@@ -11,7 +11,10 @@ use super::Key;
 /// What a key costs in addition to its text, because it is held in two places.
 const OVERHEAD_BYTES: usize = 64;
 
-/// The keys that a member missed, oldest first.
+/// A queue with so few keys is not pruned.
+const UNPRUNED: usize = 1_024;
+
+/// The keys that a member missed, oldest first while they are few.
 #[derive(Debug, Clone)]
 pub struct HintQueue {
     order: VecDeque<Key>,
@@ -22,6 +25,8 @@ pub struct HintQueue {
     bytes: usize,
     max_bytes: usize,
     overflowed: bool,
+    /// How many keys have come since the queue was last pruned.
+    pushed: usize,
 }
 
 impl HintQueue {
@@ -35,6 +40,7 @@ impl HintQueue {
             bytes: 0,
             max_bytes,
             overflowed: false,
+            pushed: 0,
         }
     }
 
@@ -44,6 +50,7 @@ impl HintQueue {
             return;
         }
         let cost = cost(&key);
+        self.pushed += 1;
         if self.bytes + cost > self.max_bytes {
             self.overflowed = true;
             return;
@@ -51,6 +58,21 @@ impl HintQueue {
         self.bytes += cost;
         self.queued.insert(key.clone());
         self.order.push_back(key);
+    }
+
+    /// Looks at two old keys for each new one, and drops those that are no longer held. So the elements that pass through a
+    /// queue do not fill this.
+    pub fn prune(&mut self, is_held: impl Fn(&Key) -> bool) {
+        let count = 2 * std::mem::take(&mut self.pushed);
+        for _ in 0..count.min(self.order.len().saturating_sub(UNPRUNED)) {
+            let Some(key) = self.order.pop_front() else { return };
+            if is_held(&key) {
+                self.order.push_back(key);
+            } else {
+                self.queued.remove(&key);
+                self.bytes -= cost(&key);
+            }
+        }
     }
 
     /// Takes up to `limit` keys for delivery, oldest first. Each must be reported as

@@ -93,7 +93,7 @@ impl Evidence {
 }
 
 /// The members that must hold everything up to a horizon, with their generations; `None` while this is not
-/// known. Members that have been down for longer than the longest absence (`given_up`) are left out if a
+/// known. Members that have been down for too long (`given_up`) are left out if a
 /// majority is up. They join again when they are back.
 pub fn counted(
     view: &MemberView,
@@ -114,6 +114,12 @@ pub fn counted(
     let nobody_left_out = counted.len() + 1 == total;
     let majority = (counted.len() + 1) * 2 > total;
     (view.me().phase == Phase::Joined && (nobody_left_out || majority)).then_some(counted)
+}
+
+/// Whether so many members are up that they could drop tombstones without the others.
+pub fn has_majority_up(view: &MemberView) -> bool {
+    let down = view.peers().filter(|member| view.liveness(member.id) == Liveness::Down).count();
+    down * 2 <= view.peers().count()
 }
 
 /// Whether this node is the one that proposes: the joined member with the smallest id among those that are up.

@@ -9,7 +9,7 @@
 //!
 //! 1. byte 1, and the length of the key, 3 bytes, big-endian
 //! 2. the key
-//! 3. byte 1 for a share of the key's value, 2 for a member, or 3 for a share of a member
+//! 3. byte 1 for a share of the key's value or a [floor](super::Floor), 2 for a member, or 3 for a share of a member
 //! 4. in a share, its [id](ShareId): node and time, 8 bytes each, big-endian
 //! 5. the member
 
@@ -64,9 +64,24 @@ impl Key {
     /// A key with a copy of these bytes.
     ///
     /// # Errors
-    /// [`InvalidKey`] when there are more than [`MAX_KEY_BYTES`].
+    /// [`InvalidKey`] when there are more than [`MAX_KEY_BYTES`], or they begin like an [internal key](super::InternalKey).
     pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, InvalidKey> {
-        check_key(bytes.as_ref()).map(Self::escaped)
+        let key = Self::of_any_kind(bytes.as_ref())?;
+        if key.is_internal() { Err(InvalidKey::Reserved) } else { Ok(key) }
+    }
+
+    /// The same, but it may be an internal key.
+    ///
+    /// # Errors
+    /// [`InvalidKey`] when there are more than [`MAX_KEY_BYTES`] bytes.
+    pub fn of_any_kind(bytes: &[u8]) -> Result<Self, InvalidKey> {
+        check_key(bytes).map(Self::escaped)
+    }
+
+    /// Whether it is an [internal key](super::InternalKey), or a part of one.
+    #[inline]
+    pub fn is_internal(&self) -> bool {
+        self.as_bytes().starts_with(super::internal_key::PREFIX)
     }
 
     fn escaped(bytes: &[u8]) -> Self {
@@ -290,6 +305,9 @@ pub enum InvalidKey {
         /// Length of the refused member.
         bytes: usize,
     },
+    /// The key begins like those of the cluster itself.
+    #[error("keys that begin with \\0lally\\0 are reserved; choose another name")]
+    Reserved,
     /// Another node or a log has a stored form that no key has.
     #[error("the stored form of the key is malformed")]
     Malformed,

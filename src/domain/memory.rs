@@ -1,6 +1,6 @@
 //! How much memory the data takes, and how much it may take.
 //!
-//! This counts keys, values, tombstones, and the overhead of holding them. It is an upper estimate of the
+//! This counts keys, values, tombstones, and the overhead of holding them. It is an estimate of the
 //! memory that the process needs for the entries alone. Buffers, connections, hints and the program
 //! itself come on top.
 //!
@@ -16,11 +16,11 @@ const SLOT_BYTES: usize = 36;
 /// A reference count and the length come before shared bytes.
 const HEAD_BYTES: usize = 2 * size_of::<usize>();
 
-/// Allocators hand out multiples of this size.
-const GRAIN_BYTES: usize = 16;
+/// Allocators hand out multiples of a size between these. They have four sizes for each power of two.
+const GRAIN_BYTES: (usize, usize) = (16, 64 * 1_024);
 
-/// What a packed record adds to the bytes of its key and its value: lengths, flags and the version.
-const PACKED_BYTES: usize = 19;
+/// What a packed record adds to the bytes of its key and its value: lengths, flags and the timestamp.
+const PACKED_BYTES: usize = 11;
 
 /// What a member adds to the bytes of its name and its value, about.
 const MEMBER_BYTES: usize = 24;
@@ -59,7 +59,7 @@ impl MemoryLimit {
         self.0
     }
 
-    /// Checks whether a client may write this content. `used` is the memory that the node's data takes, and
+    /// Checks whether a client may write this content. `used` is the memory of the [live](super::MemoryUse::live) data, and
     /// `held` is the current entry of the key. Removals are always allowed. So are writes that take no more
     /// memory than the entry they replace.
     ///
@@ -73,7 +73,7 @@ impl MemoryLimit {
         content: &Content,
     ) -> Result<(), MemoryFull> {
         let Some(limit_bytes) = self.0 else { return Ok(()) };
-        if *content == Content::Tombstone {
+        if content.value().is_none() {
             return Ok(());
         }
         let before = held.map_or(0, |held| held.content.memory_bytes(key));
@@ -93,14 +93,15 @@ pub struct MemoryFull {
     pub limit_bytes: u64,
 }
 
-/// The memory of a record with this many bytes, in a store. Its head has a pointer more.
-pub(super) const fn record_bytes(length: usize) -> usize {
-    SLOT_BYTES + shared_bytes(size_of::<usize>() + length)
+/// The memory of a record with this many bytes, in a store. Its head has 16 bytes more.
+pub(super) fn record_bytes(length: usize) -> usize {
+    SLOT_BYTES + shared_bytes(16 + length)
 }
 
 /// The memory of this many shared bytes.
-pub(super) const fn shared_bytes(length: usize) -> usize {
-    (HEAD_BYTES + length).next_multiple_of(GRAIN_BYTES)
+pub(super) fn shared_bytes(length: usize) -> usize {
+    let bytes = HEAD_BYTES + length;
+    bytes.next_multiple_of((bytes.next_power_of_two() / 8).clamp(GRAIN_BYTES.0, GRAIN_BYTES.1))
 }
 
 #[cfg(test)]
@@ -126,7 +127,7 @@ mod tests {
     fn a_string_takes_36_bytes_and_44_more_than_its_key_and_value_rounded_up() {
         assert_eq!(size_of::<Option<Record>>(), 8);
         for (key_bytes, value_bytes, total) in
-            [(1, 0, 36 + 48), (16, 100, 36 + 160), (17, 100, 36 + 176)]
+            [(1, 0, 36 + 48), (16, 100, 36 + 160), (17, 100, 36 + 192)]
         {
             let (key, content) = (key(key_bytes), live(value_bytes));
             assert_eq!(content.memory_bytes(&key), total);

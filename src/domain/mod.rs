@@ -18,6 +18,7 @@ pub mod data;
 mod database;
 mod digest;
 mod entry;
+mod eviction;
 mod expiry_queue;
 #[cfg(test)]
 mod fixture;
@@ -25,6 +26,7 @@ mod forget_member;
 mod found;
 mod hints;
 mod horizon;
+mod internal_key;
 mod key;
 mod key_filter;
 mod key_list;
@@ -33,6 +35,7 @@ mod listing;
 mod log_rate_limiter;
 mod members;
 mod memory;
+mod memory_pressure;
 mod partition;
 mod policy;
 mod quorum;
@@ -66,18 +69,24 @@ pub use cluster_relation::ClusterRelation;
 pub use compaction::LogSizes;
 pub use completeness::Completeness;
 pub use confirmation::Confirmation;
-pub use data::{Collection, Editor, Effect, KeyChange, Life, Merged, Record, Score, StoreStats};
+pub use data::{
+    Collection, Editor, Effect, Floor, KeyChange, Life, Merged, Record, Score, StoreStats,
+};
 pub use database::{DATABASES, database_prefix, split_database, without_database};
 pub use digest::{
     BUCKETS, Bucket, BucketSet, Digest, DigestLevel, Fingerprint, GROUP_BUCKETS, GROUPS, Group,
     KeyHash, PARTITION_BUCKETS, SLICES,
 };
 pub use entry::{Content, Entry, KeyedEntry, Part};
+pub use eviction::{Eviction, UnknownEviction, Usage};
 pub use expiry_queue::ExpiryQueue;
 pub use forget_member::{CannotForget, Forgotten};
 pub use found::{Found, KeyType, ReadTarget};
 pub use hints::HintQueue;
-pub use horizon::{Evidence, LATE_NS, MatchingComparison, Proposal, counted, is_proposer};
+pub use horizon::{
+    Evidence, LATE_NS, MatchingComparison, Proposal, counted, has_majority_up, is_proposer,
+};
+pub use internal_key::InternalKey;
 pub use key::{InvalidKey, Key, MAX_KEY_BYTES, MAX_MEMBER_BYTES, MAX_STORED_KEY_BYTES, ShareId};
 pub use key_filter::KeyFilter;
 pub use key_list::KeyList;
@@ -88,6 +97,7 @@ pub use members::{
     FORGOTTEN_AHEAD, Liveness, Member, MemberState, MemberView, Phase, RecordChange,
 };
 pub use memory::{MemoryFull, MemoryLimit};
+pub use memory_pressure::{MemoryState, MemoryUse, Pressure, Throttle};
 pub use partition::{PARTITIONS, Partition, slot};
 pub use policy::{OpKind, Policy, PolicyRule};
 pub use quorum::{InvalidQuorum, Progress, QuorumSpec, Required};

@@ -56,7 +56,7 @@ impl SyncAction {
     /// differ are not sent.
     pub fn of(ours: Option<&Entry>, theirs: &Summary, peer_horizon: Option<Timestamp>) -> Self {
         // Where one share of a counter is held, the counter was not removed.
-        let may_be_old = theirs.key.share().is_none();
+        let may_be_old = theirs.key.share().is_none() || theirs.is_tombstone;
         let is_old = |version: Version| {
             may_be_old && peer_horizon.is_some_and(|horizon| version.timestamp <= horizon)
         };

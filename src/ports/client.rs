@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::domain::{
-    CannotForget, Forgotten, Home, Key, KeyPage, Member, NodeId, QuorumSpec, StopRisk, Timestamp,
-    TraceContext, Value,
+    CannotForget, Eviction, Forgotten, Home, Key, KeyPage, Member, NodeId, QuorumSpec, StopRisk,
+    Timestamp, TraceContext, Value,
 };
 
 use super::{
@@ -82,6 +82,13 @@ pub trait ClientApi: Send + Sync + 'static {
         count: u32,
         options: RequestOptions,
     ) -> Result<u32, ClientError>;
+
+    /// Sets the eviction policy of the cluster, durably. It wins over the configuration of each node, until it is set to `None`.
+    /// Members that are down get it later. Not cancel safe.
+    ///
+    /// # Errors
+    /// As for [`add`](Self::add).
+    async fn set_eviction(&self, policy: Option<Eviction>) -> Result<(), ClientError>;
 
     /// Asks [`Programs::answer`](super::Programs::answer) on the other members that are up. Returns the answers that come within
     /// 250 ms. A member that has let that time pass is not waited for until it answers again.

@@ -60,6 +60,17 @@ pub struct CommandResult {
     pub reply: Bytes,
     /// What a program means for the hooks of the node that the client has called.
     pub for_hooks: HookReport,
+    /// What the reads of a program have found.
+    pub lookups: Lookups,
+}
+
+/// How many reads have found their key, and how many have not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Lookups {
+    /// The key existed.
+    pub hits: u64,
+    /// It did not.
+    pub misses: u64,
 }
 
 /// What the home node has to tell the [hooks of the calling node](CallerHooks).
@@ -88,6 +99,7 @@ impl CommandResult {
             answer,
             reply: Bytes::new(),
             for_hooks: HookReport { reads: Vec::new(), veto: None },
+            lookups: Lookups { hits: 0, misses: 0 },
         }
     }
 

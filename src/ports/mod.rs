@@ -36,7 +36,7 @@ pub use client::{
     ForgetError, KeyCopy, NoLogLevel, RequestOptions, Verdict, WaitTimes,
 };
 pub use clock::Clock;
-pub use command::{Command, CommandResult, HookReport, Refusal, WriteCondition};
+pub use command::{Command, CommandResult, HookReport, Lookups, Refusal, WriteCondition};
 pub use detector::{FailureDetector, LivenessChange};
 pub use hook::{CallerHooks, DeliveryStats, Effect, Hook, OpKind, Operation, Origin, Veto};
 pub use log::{

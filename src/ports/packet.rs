@@ -80,6 +80,8 @@ pub enum Message {
     Response(u64, Box<Response>),
     /// About the waiting client with this number (see [`WaitingLines`](crate::domain::WaitingLines)).
     Line(u64, LineMessage),
+    /// To the home node, which evicts: clients of the sender have read these keys.
+    Read(Vec<Key>),
 }
 
 /// What some commands have written.

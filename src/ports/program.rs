@@ -7,7 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::domain::{Cursor, Found, Key, KeyPage, KeyType, OpKind, Record, Timestamp, Value};
+use crate::domain::data::Unpacked;
+use crate::domain::{
+    Cursor, Found, Key, KeyPage, KeyType, OpKind, Record, Timestamp, Value, Version,
+};
 
 use super::{ClientError, Listing, Verdict, WaitTimes};
 
@@ -20,6 +23,11 @@ pub trait Program: Send + Sync + 'static {
 
     /// Whether it may write. If not, it does not wait for the log.
     fn writes(&self) -> bool;
+
+    /// Whether it may need more memory. Then it waits while tombstones fill the memory.
+    fn grows(&self) -> bool {
+        self.writes()
+    }
 
     /// About how long it is together with what it removes and returns, in bytes. A long one gets more time.
     fn bytes(&self) -> usize {
@@ -80,6 +88,12 @@ pub trait Transaction {
     /// A snapshot of all that is held of a key.
     fn record(&mut self, key: &Key) -> Option<Record>;
 
+    /// Counts a read by a client: a hit if it has found a live key, or a miss. A hit keeps the key from being evicted soon.
+    fn note_read(&mut self, found: Option<&Record>);
+
+    /// The version that the next write gets, or an earlier one that no write has. Pushes take their positions from it.
+    fn next_version(&mut self) -> Version;
+
     /// The value of a key or a member, if it lives.
     fn get(&mut self, cell: &Key) -> Option<Found>;
 
@@ -107,8 +121,8 @@ pub trait Transaction {
     /// A place in a listing that depends on a random number. It is before each key of the database about equally often.
     fn random_place(&self, database: u32, random: u64) -> Cursor;
 
-    /// Some live keys of a database, or of all (see [`ClientApi::list`](super::ClientApi::list)).
-    fn list(&mut self, database: Option<u32>, listing: &Listing) -> KeyPage;
+    /// Some live keys of a database (see [`ClientApi::list`](super::ClientApi::list)).
+    fn list(&mut self, database: u32, listing: &Listing) -> KeyPage;
 
     /// Writes a value, which may say when it expires, or a member. A member of a key that does not live begins a new life
     /// of it, without an expiry. Whoever calls this has checked the type of the key.
@@ -120,6 +134,17 @@ pub trait Transaction {
 
     /// Removes a key with everything in it, or a member.
     fn remove(&mut self, cell: &Key);
+
+    /// Removes the elements of a list at these positions, which are in order. As far as possible, that writes one
+    /// [floor](crate::domain::Floor).
+    ///
+    /// # Errors
+    /// [`Refusal::TooLong`](super::Refusal::TooLong) if the program writes too much.
+    fn remove_elements(&mut self, key: &Key, positions: &[Unpacked<'_>])
+    -> Result<(), ClientError>;
+
+    /// Removes all keys of a database, or of all. Costs O(1), unless hooks have to see each key.
+    fn flush(&mut self, database: Option<u32>);
 
     /// Adds to the number that a key or a member has as its value, which is 0 if there is none. Returns the result.
     ///

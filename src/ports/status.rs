@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use crate::domain::{Digest, Home, Member, MemberState, MemoryLimit, NodeId, Timestamp};
+use crate::domain::{
+    Digest, Eviction, Home, Member, MemberState, MemoryLimit, MemoryState, NodeId, Timestamp,
+};
 
-use super::{ConnectionStats, DeliveryStats, LogStats, PeerStats};
+use super::{ConnectionStats, DeliveryStats, LogStats, Lookups, PeerStats};
 use crate::domain::StoreStats;
 
 /// The cluster as one node sees it.
@@ -80,6 +82,16 @@ pub struct NodeStats {
     pub store: StoreStats,
     /// The memory limit of the store.
     pub memory_limit: MemoryLimit,
+    /// Whether memory is short.
+    pub memory_state: MemoryState,
+    /// The policy that applies.
+    pub eviction: Eviction,
+    /// Reads by clients of this node.
+    pub lookups: Lookups,
+    /// Keys that the cluster has ever evicted.
+    pub evicted: u64,
+    /// Requests that have waited for memory.
+    pub delayed_writes: u64,
     /// The log.
     pub log: LogStats,
     /// Entries sent to replicas that a read found to be behind.
@@ -96,7 +108,7 @@ pub struct NodeStats {
     pub drift_refusals: u64,
     /// Entries from other nodes that were more than ten seconds old on arrival.
     pub late_arrivals: u64,
-    /// Values of expired keys that were freed.
+    /// Keys that have expired.
     pub expired: u64,
     /// Tombstones dropped.
     pub tombstones_dropped: u64,

@@ -216,6 +216,8 @@ pub struct Announcement {
     /// Whether the sender lacks no write that was acknowledged while it was away. It was there all the time, or has
     /// compared its data since with everybody, or with somebody who lacks none.
     pub is_complete: bool,
+    /// The memory limit of the sender, in bytes. 0 if it has none.
+    pub max_memory: u64,
 }
 
 /// Why two nodes do not belong together. Nothing was changed on either side. Retrying does not help until one

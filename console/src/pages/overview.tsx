@@ -3,11 +3,12 @@ import { type OtherMember, type SlowRequest, call } from "../api";
 import { counted, duration, number, size } from "../bytes";
 import { Chart } from "../chart";
 import { health, trouble } from "../health";
-import { CALLS, value } from "../metrics";
+import { CALLS, memory, value } from "../metrics";
 import { Banner, Boundary, HomeNode, MemberRole, State } from "../parts";
-import { type Status, memoryShare, useStatus } from "../status";
+import { type Status, useStatus } from "../status";
 
 const perSecond = (rate: number) => (rate < 10 ? `${Math.round(10 * rate) / 10}/s` : `${number(Math.round(rate))}/s`);
+const percent = (share: number) => `${Math.round(share)} %`;
 const milliseconds = (ms: number) => (ms < 1 ? `${Math.round(1_000 * ms)} µs` : `${Math.round(10 * ms) / 10} ms`);
 
 export function Overview() {
@@ -25,7 +26,7 @@ export function Overview() {
         health={
           status.problem
             ? { level: "bad", sentence: "What you see is old, because this node does not answer." }
-            : health(cluster, status.notReady, memoryShare(metrics), isDiskFull)
+            : health(cluster, status.notReady, memory(metrics), isDiskFull)
         }
       />
       <Members status={status} />
@@ -37,8 +38,12 @@ export function Overview() {
           rows={[points.map((point) => point.p50), points.map((point) => point.p99)]} />
         <Chart title="Errors and missed quorums" atLeast={1} names={["failed"]} times={times} format={perSecond}
           rows={[points.map((point) => point.errors)]} />
-        <Chart title="Memory" atLeast={1_024} names={["used"]} times={times} format={size}
-          rows={[points.map((point) => point.memory)]} />
+        <Chart title="Memory" atLeast={1_024} names={["used", "of that, garbage"]} times={times} format={size}
+          rows={[points.map((point) => point.memory), points.map((point) => point.garbage)]} />
+        <Chart title="Hit rate" atLeast={100} names={["found"]} times={times} format={percent}
+          rows={[points.map((point) => point.hitRate)]} />
+        <Chart title="Evictions and expiries" atLeast={1} names={["evicted", "expired"]} times={times} format={perSecond}
+          rows={[points.map((point) => point.evicted), points.map((point) => point.expired)]} />
       </div>
       <Boundary><SlowRequests /></Boundary>
     </>

@@ -14,7 +14,7 @@ use super::value_parsers;
 
 /// The keys that take effect when the configuration is reloaded. Timeouts that are not listed belong to the HTTP
 /// server, which is set up only once.
-const LIVE: [&str; 13] = [
+const LIVE: [&str; 14] = [
     "log_level",
     "read_quorum",
     "write_quorum",
@@ -23,6 +23,7 @@ const LIVE: [&str; 13] = [
     "redis_max_value_bytes",
     "max_body_bytes",
     "max_memory",
+    "eviction",
     "max_in_flight",
     "max_pending_bytes",
     "max_reply_memory",

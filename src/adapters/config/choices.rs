@@ -2,7 +2,7 @@
 
 use figment::value::Value;
 
-use crate::domain::QuorumSpec;
+use crate::domain::{Eviction, QuorumSpec};
 
 use super::settings::port;
 use super::value_parsers;
@@ -68,6 +68,11 @@ pub(super) fn is_local(value: &Value) -> Result<bool, ValueError> {
         "local" => Ok(true),
         other => Err(format!("{} is not a place to read", value_parsers::quoted(other))),
     }
+}
+
+pub(super) fn eviction(value: &Value) -> Result<Eviction, ValueError> {
+    let text = value_parsers::text(value)?;
+    text.parse().map_err(|_| format!("{} is not an eviction policy", value_parsers::quoted(text)))
 }
 
 pub(super) fn redis_port(value: &Value) -> Result<RedisPort, ValueError> {

@@ -63,10 +63,13 @@ fn heading(key: &KeySpec) -> &'static str {
         | "max_clock_drift"
         | "anti_entropy_interval"
         | "tombstone_grace"
+        | "min_absence"
         | "max_absence" => "Between nodes",
         "tokens" | "metrics_need_token" | "allowed_origins" | "console" | "insecure" => "Security",
         name if name.contains("_tls_") => "Security",
-        name if name.starts_with("max_") || name.ends_with("_timeout") => "Limits",
+        name if name == "eviction" || name.starts_with("max_") || name.ends_with("_timeout") => {
+            "Limits"
+        }
         "shutdown_delay" => "Limits",
         name if name.starts_with("log_") => "Logging",
         _ => "Other settings",

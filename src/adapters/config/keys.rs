@@ -67,7 +67,7 @@ macro_rules! key {
 
 /// Every key, in the order of the help.
 #[rustfmt::skip]
-pub(super) const KEYS: [KeySpec; 57] = [
+pub(super) const KEYS: [KeySpec; 59] = [
     key!("fresh", "fresh", Switch, "BOOL", Some("false"),
         "Start with an empty log; the old one is moved aside, never deleted",
         "true or false"),
@@ -134,6 +134,9 @@ pub(super) const KEYS: [KeySpec; 57] = [
     key!("max_memory", "max-memory", Number, "SIZE", None,
         "Maximum memory for the data of this node; above it, writes that make it grow are refused [default: 60 % of the available memory]",
         "a size of 1MiB or more: bytes, or a whole number with KiB, MiB or GiB"),
+    key!("eviction", "eviction", Text, "POLICY", Some("noeviction"),
+        "Which keys a full cache evicts, such as 'allkeys-lru'; CONFIG SET maxmemory-policy wins over this",
+        "noeviction, allkeys-lru, allkeys-lfu, allkeys-random, volatile-lru, volatile-lfu, volatile-random or volatile-ttl"),
     key!("max_clock_drift", "max-clock-drift", Text, "DURATION", Some("500ms"),
         "Maximum clock drift between nodes; versions further in the future are refused",
         "a duration from 1ms to 1h, such as 500ms"),
@@ -149,12 +152,15 @@ pub(super) const KEYS: [KeySpec; 57] = [
     key!("anti_entropy_interval", "anti-entropy-interval", Text, "DURATION", Some("30s"),
         "How often nodes compare their data",
         "a duration from 10ms to 24h, such as 30s or 5m"),
-    key!("tombstone_grace", "tombstone-grace", Text, "DURATION", Some("10m"),
-        "Minimum time to keep the tombstone of a removed key",
+    key!("tombstone_grace", "tombstone-grace", Text, "DURATION", Some("1m"),
+        "Minimum time to keep the tombstone of a removed key, unless memory is short",
         "a duration from 1m to 8760h, such as 10m"),
     key!("max_absence", "max-absence", Text, "DURATION", Some("168h"),
         "How long a member may be down before the others drop tombstones without waiting for it",
         "a duration from 1m to 8760h, such as 168h"),
+    key!("min_absence", "min-absence", Text, "DURATION", Some("1m"),
+        "The same while tombstones fill the memory; set it to max_absence to always wait that long",
+        "a duration from 1s to 8760h, such as 1m"),
     key!("worker_threads", "worker-threads", Number, "N", None,
         "Threads that serve requests [default: one less than cores, at least 1]",
         "a whole number from 1 to 1024"),

@@ -382,7 +382,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
         assert_eq!(config.max_memory, default_max_memory());
         assert_eq!(config.max_clock_drift, Duration::from_millis(500));
         assert_eq!(config.anti_entropy_interval, Duration::from_secs(30));
-        assert_eq!(config.tombstone_grace, Duration::from_secs(600));
+        assert_eq!(config.tombstone_grace, Duration::from_secs(60));
         assert_eq!(config.max_absence, Duration::from_secs(604_800));
         assert!(config.hooks.is_empty());
         assert!(config.worker_threads.get() >= 1);
@@ -491,6 +491,8 @@ write_quorum: 1 # Number of nodes required for a successful write operation
             ("anti_entropy_interval", "1m"),
             ("tombstone_grace", "2h"),
             ("max_absence", "4h"),
+            ("min_absence", "3h"),
+            ("eviction", "allkeys-lfu"),
             ("worker_threads", "3"),
             ("max_in_flight", "10"),
             ("max_connections", "20"),

@@ -8,10 +8,10 @@ use std::time::Duration;
 use figment::value::Value;
 use figment::{Figment, Profile};
 
-use crate::domain::{MAX_VALUE_BYTES, QuorumSpec};
+use crate::domain::{Eviction, MAX_VALUE_BYTES, QuorumSpec};
 
 use super::choices::{
-    Fsync, LogFormat, RedisPort, fsync, is_local, log_format, quorum, redis_port,
+    Fsync, LogFormat, RedisPort, eviction, fsync, is_local, log_format, quorum, redis_port,
 };
 use super::errors::Mistake;
 use super::hooks::{self as hook_sections, PolicyRuleConfig, WebhookConfig};
@@ -88,6 +88,8 @@ pub struct Config {
     pub max_body_bytes: usize,
     /// How much memory the data may use, in bytes. At least 1 MiB.
     pub max_memory: Option<u64>,
+    /// Which keys are evicted when it is full.
+    pub eviction: Eviction,
     /// How far in the future a version may be.
     pub max_clock_drift: Duration,
     /// How long the home node may be silent.
@@ -106,6 +108,8 @@ pub struct Config {
     pub tombstone_grace: Duration,
     /// How long a member may be down before the others drop tombstones without waiting for it.
     pub max_absence: Duration,
+    /// The same while tombstones fill the memory.
+    pub min_absence: Duration,
     /// The number of threads that serve requests.
     pub worker_threads: NonZeroUsize,
     /// The number of client requests that are processed at a time.
@@ -175,6 +179,7 @@ impl Config {
                 .required("redis_max_value_bytes", |v| size(v, 1, MAX_VALUE_BYTES as u64))?,
             max_body_bytes: max_body_bytes.unwrap_or(default_body_bytes),
             max_memory,
+            eviction: from.required("eviction", eviction)?,
             max_clock_drift: from.required("max_clock_drift", |v| duration(v, 1, 3_600_000))?,
             failover_timeout: from.required("failover_timeout", |v| duration(v, 100, 60_000))?,
             has_local_redis_reads: from.required("redis_reads", is_local)?,
@@ -186,6 +191,7 @@ impl Config {
             tombstone_grace: from
                 .required("tombstone_grace", |v| duration(v, MINUTE_MS, YEAR_MS))?,
             max_absence: from.required("max_absence", |v| duration(v, MINUTE_MS, YEAR_MS))?,
+            min_absence: from.required("min_absence", |v| duration(v, 1_000, YEAR_MS))?,
             worker_threads: from
                 .optional("worker_threads", threads)?
                 .unwrap_or_else(default_worker_threads),

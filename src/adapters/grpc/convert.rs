@@ -65,18 +65,19 @@ pub(super) fn entry_to_wire(entry: &Entry) -> wire::Entry {
         node: entry.version.node.as_u64(),
         value: entry.value().map(|value| Bytes::copy_from_slice(value.as_bytes())),
         kind: entry.value().map_or(0, |value| value.form().into()),
-        until: entry.until().map(Timestamp::as_nanos),
+        until: entry.stated_time().map(Timestamp::as_nanos),
     }
 }
 
 pub(super) fn entry_from_wire(entry: &wire::Entry) -> Result<Entry, Malformed> {
     let version = version(entry.timestamp, entry.node);
-    let Some(value) = &entry.value else { return Ok(Entry::tombstone(version)) };
+    let until = entry.until.map(Timestamp::from_nanos);
+    let Some(value) = &entry.value else { return Ok(Entry::removal(version, until)) };
     if value.len() > MAX_VALUE_BYTES {
         return Err(Malformed(format!("a value of {} bytes is too long", value.len())));
     }
     // Copied, so that the value does not keep the whole frame in memory.
-    let value = Value::from_parts(entry.kind, value, entry.until.map(Timestamp::from_nanos));
+    let value = Value::from_parts(entry.kind, value, until);
     let invalid = || Malformed(format!("invalid value for kind {}", entry.kind));
     Ok(Entry::live(version, value.ok_or_else(invalid)?))
 }
@@ -268,6 +269,7 @@ pub(super) fn announcement_to_wire(announcement: &Announcement) -> wire::Announc
         version: announcement.version.clone(),
         called: announcement.called.clone(),
         complete: announcement.is_complete,
+        max_memory: announcement.max_memory,
     }
 }
 
@@ -289,6 +291,7 @@ pub(super) fn announcement_from_wire(
         version: version_from_wire(announcement.version),
         called: announcement.called,
         is_complete: announcement.complete,
+        max_memory: announcement.max_memory,
     })
 }
 

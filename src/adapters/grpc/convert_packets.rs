@@ -13,8 +13,8 @@ use crate::domain::{
 };
 use crate::ports::{
     Ack, Answer, Call, CallerHooks, ClientError, Command, CommandResult, Commit, Exception,
-    ExpiryCondition, HookReport, Lane, LineMessage, Message, Packet, Refusal, Relay, Request,
-    Response, Verdict, WaitTimes, WriteCondition,
+    ExpiryCondition, HookReport, Lane, LineMessage, Lookups, Message, Packet, Refusal, Relay,
+    Request, Response, Verdict, WaitTimes, WriteCondition,
 };
 
 use super::convert::{
@@ -46,6 +46,9 @@ pub(super) fn encode_packet(packet: &Packet) -> Bytes {
         Message::Ack(ack) => (0, Kind::Ack(ack_to_wire(ack))),
         Message::Deliver(number, texts) => {
             (*number, Kind::Deliver(wire::Texts { texts: texts.clone() }))
+        }
+        Message::Read(keys) => {
+            (0, Kind::Read(wire::Texts { texts: keys.iter().map(stored).collect() }))
         }
         Message::Request(id, request) => (*id, request_to_wire(request)),
         Message::Response(id, response) => (*id, response_to_wire(response)),
@@ -81,6 +84,9 @@ pub(super) fn decode_packet(bytes: Bytes) -> Result<Packet, Malformed> {
             Message::Deliver(id, all.texts.iter().map(|it| Bytes::copy_from_slice(it)).collect())
         }
         Kind::MoreTimeUs(time) => Message::MoreTime(Duration::from_micros(time).min(MAX_TIME)),
+        Kind::Read(keys) => Message::Read(
+            keys.texts.iter().map(|key| key_from_wire(key)).collect::<Result<_, _>>()?,
+        ),
         Kind::Run(call) => request(Request::Run(call_from_wire(call)?)),
         Kind::Confirm(term) => request(Request::Confirm(term)),
         Kind::Ask(question) => request(Request::Ask(question)),
@@ -391,7 +397,9 @@ fn error_from_wire(failed: wire::Failed) -> ClientError {
     known.unwrap_or(ClientError::NotReady(failed.text))
 }
 
-fn result_to_wire(CommandResult { answer, reply, for_hooks }: &CommandResult) -> wire::Done {
+fn result_to_wire(
+    CommandResult { answer, reply, for_hooks, lookups }: &CommandResult,
+) -> wire::Done {
     let read = |wanted: bool| {
         let keys = for_hooks.reads.iter().filter(|(_, is_found)| *is_found == wanted);
         keys.map(|(key, _)| stored(key)).collect()
@@ -409,6 +417,8 @@ fn result_to_wire(CommandResult { answer, reply, for_hooks }: &CommandResult) ->
         timestamp: answer.timestamp.map(Timestamp::as_nanos),
         expires: answer.expires.map(Timestamp::as_nanos),
         reply: reply.clone(),
+        hits: lookups.hits,
+        misses: lookups.misses,
     }
 }
 
@@ -430,7 +440,8 @@ fn result_from_wire(done: wire::Done) -> Result<CommandResult, Malformed> {
         reads: reads.collect::<Result<_, _>>()?,
         veto: done.vetoed_by.map(|hook| (hook, done.veto_reason)),
     };
-    Ok(CommandResult { answer, reply: done.reply, for_hooks })
+    let lookups = Lookups { hits: done.hits, misses: done.misses };
+    Ok(CommandResult { answer, reply: done.reply, for_hooks, lookups })
 }
 
 fn microseconds(time: Duration) -> u64 {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::domain::{Forgotten, Home, Key, KeyPage, NodeId, StopRisk, Value};
+use crate::domain::{Eviction, Forgotten, Home, Key, KeyPage, NodeId, StopRisk, Value};
 use crate::ports::{
     Answer, BackupStream, ChangeStream, ChangeWaiter, ClientApi, ClientError, ClusterStatus,
     Compacted, ExpiryCondition, FailoverError, ForgetError, KeyCopy, Listing, LogLevel,
@@ -122,6 +122,10 @@ impl ClientApi for TracedClient {
         options: RequestOptions,
     ) -> Result<u32, ClientError> {
         self.api.wait_for_copies(count, options).await
+    }
+
+    async fn set_eviction(&self, policy: Option<Eviction>) -> Result<(), ClientError> {
+        self.api.set_eviction(policy).await
     }
 
     async fn ask_all(&self, question: Bytes) -> Vec<Bytes> {

@@ -163,8 +163,8 @@ impl ClockCorrector {
         let latest = now.plus_nanos(self.max_drift_ns);
         let mut keys: Vec<_> =
             self.scans.keys_in(self.replica.store(), BucketSet::all()).await.collect();
-        // A key covers its parts, and a member its shares. So they are corrected in this order.
-        keys.sort_by_cached_key(|key| (key.is_part(), key.share().is_some()));
+        // A flush mark covers keys, a key its parts, and a member its shares. So they are corrected in this order.
+        keys.sort_by_cached_key(|key| (!key.is_internal(), key.is_part(), key.share().is_some()));
         // All are found before any is changed. Afterwards, nobody could tell corrected timestamps from those that stay.
         let (mut newest, mut ahead) = (now, Vec::new());
         for chunk in keys.chunks(CHUNK_ENTRIES) {

@@ -5,6 +5,7 @@
 //! application that names adapters.
 
 mod addresses;
+mod allocator;
 mod descriptors;
 pub(crate) mod errors;
 mod hooks;

@@ -43,6 +43,7 @@ pub(crate) fn request_limits(config: &Config) -> RequestLimits {
         max_value_bytes: config.max_value_bytes,
         redis_max_value_bytes: config.redis_max_value_bytes,
         max_memory: config.max_memory.map_or(MemoryLimit::NONE, MemoryLimit::bytes),
+        eviction: config.eviction,
     }
 }
 

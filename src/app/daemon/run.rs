@@ -26,6 +26,7 @@ use crate::adapters::systemd::{Milestone, ServiceManager};
 use crate::app::{Node, NodeParts, NodeSettings};
 
 use super::addresses::Addresses;
+use super::allocator::release_freed_memory;
 use super::descriptors::raise_limit;
 use super::errors::RunError;
 use super::hooks::HookPlan;
@@ -274,6 +275,8 @@ impl Running {
         tracing::info!(addr = %bound, %advertised, "gRPC listening");
 
         servers.spawn(Arc::clone(&reloader).run(grpc_stop.clone()));
+        let releasing = release_freed_memory(Arc::clone(node.keyspace()));
+        servers.spawn(grpc_stop.clone().run_until_cancelled_owned(releasing));
         let server_failed = Arc::new(tokio::sync::Mutex::new(server_failed));
         Ok(Self {
             node,
@@ -394,7 +397,9 @@ fn settings(config: &Config, addresses: &Addresses, random_seed: u64) -> NodeSet
         max_clock_drift: config.max_clock_drift,
         anti_entropy_interval: config.anti_entropy_interval,
         tombstone_grace: config.tombstone_grace,
+        min_absence: config.min_absence,
         max_absence: config.max_absence,
+        eviction: limits.eviction,
         random_seed,
         failover_timeout: config.failover_timeout,
         ..NodeSettings::new(&config.cluster_name, &addresses.grpc_addr, &addresses.http_addr)

@@ -182,6 +182,8 @@ async fn stand_by(gate: Arc<StandbyGate>, timing: Timing) {
             tokio::time::sleep(pause).await;
             pause = (2 * pause).min(timing.round);
         }
+        // It may have served for a while, and takes no other tasks now.
+        super::allocator::collect();
         gate.set(|state| state.is_waiting = true);
         // The second task takes the slot of the task to run next, which other threads cannot take,
         // and wakes another thread. That thread finds that nobody waits for events.

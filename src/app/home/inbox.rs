@@ -190,6 +190,7 @@ impl WritePath {
             }
             Message::Request(id, request) => self.respond((from, lane, id), *request),
             Message::Response(id, response) => self.mail.complete(from, id, *response),
+            Message::Read(keys) => self.note_reads_elsewhere(&keys),
             Message::Line(id, message) => self.handle_line(from, id, message),
             // Only their own lane keeps them in order.
             Message::Commit(_) => {}

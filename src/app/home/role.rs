@@ -51,7 +51,7 @@ struct State {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RoleView {
     pub(crate) home: Option<Home>,
-    is_me: bool,
+    pub(crate) is_me: bool,
     /// See [`HomeRole`] for these.
     pub(crate) term: u64,
     pub(crate) counts_for: Option<Home>,
@@ -195,18 +195,18 @@ impl WritePath {
 
     fn health(&self) -> Health {
         let (log, timeout) = (&self.replica.log_health, self.role.timeout);
-        let (waited, used) = (log.waited(), self.replica.store().stats().memory_bytes);
-        let limit = self.live.limits().max_memory.as_bytes().unwrap_or(u64::MAX);
+        let (waited, memory) = (log.waited(), self.memory.own());
+        let has_reached = |percent| memory.has_reached(percent) && !self.memory.may_evict();
         if waited >= timeout * 9 / 10 || log.has_failed_within(timeout) || self.replica.is_full() {
             Health::Bad(Reason::Disk)
-        } else if used >= limit / 100 * 99 {
+        } else if has_reached(99) {
             Health::Bad(Reason::Memory)
         } else if waited >= timeout / 4
             || self.replica.missed.any()
             || self.lifecycle.readiness().is_err()
         {
             Health::Fair
-        } else if used >= limit / 10 * 9 {
+        } else if has_reached(90) {
             Health::Tight
         } else {
             Health::Good

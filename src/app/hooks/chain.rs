@@ -77,6 +77,11 @@ impl HookChain {
         self.queues.is_empty()
     }
 
+    /// Whether any hook watches such operations.
+    pub(crate) fn wants(&self, kind: OpKind, origin: Origin) -> bool {
+        self.queues.iter().any(|queue| queue.wants(kind, origin))
+    }
+
     /// Whether no hook may refuse anything.
     pub(crate) fn has_no_veto_hooks(&self) -> bool {
         self.own.vetoers.is_empty() && self.own.policy.rules.is_empty()
@@ -144,7 +149,7 @@ impl HookChain {
         total: impl FnOnce() -> Option<Value>,
     ) {
         let kind = kind_of(write);
-        if self.queues.iter().any(|queue| queue.wants(kind, origin)) {
+        if self.wants(kind, origin) {
             let mut operation = described(write, origin);
             if kind == OpKind::Increment {
                 operation.value = total();

@@ -18,7 +18,7 @@ use crate::app::repair::anti_entropy::{AntiEntropy, Compared, DifferenceCheck};
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::lifecycle::{Lifecycle, LifecycleStage};
 use crate::domain::{Contact, Member, NodeId, Phase, RoundSummary, Start};
-use crate::ports::Peer;
+use crate::ports::{LogError, Peer};
 
 use super::announcer::Announcer;
 use super::round::Round;
@@ -80,7 +80,7 @@ impl Joining {
             }
             // It was certified in another cluster, or before others continued without it.
             if !is_newcomer && matches!(self.start, Start::Join | Start::Rejoin) {
-                if let Err(error) = self.replica.uncertify().await {
+                if let Err(error) = self.start_anew().await {
                     tracing::warn!(%error, "not ready yet, trying again");
                     self.lifecycle.advance(LifecycleStage::Joining(format!("{JOINING}: {error}")));
                     tokio::time::sleep(BACKOFF_MAX).await;
@@ -124,6 +124,15 @@ impl Joining {
             tokio::time::sleep(backoff).await;
             backoff = BACKOFF_MAX.min(backoff * 2);
         }
+    }
+
+    /// Drops what only applied among the members that this node was with before.
+    async fn start_anew(&self) -> Result<(), LogError> {
+        if self.members.is_from_other_cluster() {
+            self.replica.drop_flush_marks().await?;
+            self.members.set_from_other_cluster(false);
+        }
+        self.replica.uncertify().await
     }
 
     fn summarize_round(
@@ -189,6 +198,7 @@ impl Joining {
         let joined: Vec<_> = round.joined().collect();
         let another = !joined.is_empty() && !joined.iter().any(|id| self.remembered.contains(id));
         if another {
+            self.members.set_from_other_cluster(true);
             self.members.peer_states().give_up(self.remembered.iter().copied());
             tracing::warn!("found a separate cluster with the same name; joining it");
         }

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use crate::app::replica::fence::Horizon;
 use crate::domain::{
-    CannotForget, ClusterRelation, Completeness, Forgotten, Liveness, Member, MemberView, NodeId,
-    Phase, RecordChange, Start, Timestamp,
+    CannotForget, ClusterRelation, Completeness, Forgotten, Liveness, Member, MemberView,
+    MemoryLimit, NodeId, Phase, RecordChange, Start, Timestamp,
 };
 use crate::ports::{
     Announcement, HandshakeError, MetadataError, MetadataStore, NodeMetadata, ProtocolRange,
@@ -45,6 +45,10 @@ pub(crate) struct Members {
     horizon: Arc<Horizon>,
     /// Whether the node announces its horizon. It does not before it knows in which cluster it is.
     announces_horizon: AtomicBool,
+    /// Whether the data of this node may have flush marks of another cluster than that of its members.
+    is_from_other_cluster: AtomicBool,
+    /// The `max_memory` that this node announces, or 0.
+    limit: AtomicU64,
     /// What the others announced last, besides records.
     peer_states: PeerStates,
     /// Since when this node knows that others have a later horizon.
@@ -78,6 +82,8 @@ impl Members {
             saved_phase_until_joined: Mutex::new(start.saved_phase_until_joined()),
             horizon,
             announces_horizon: AtomicBool::new(start.first_phase() == Phase::Joined),
+            is_from_other_cluster: AtomicBool::new(start == Start::Join),
+            limit: AtomicU64::new(0),
             peer_states: PeerStates::default(),
             behind_since: Mutex::default(),
             completeness: Mutex::new(completeness),
@@ -133,7 +139,25 @@ impl Members {
                 Timestamp::ZERO
             },
             is_complete: self.is_complete(),
+            max_memory: self.limit.load(Ordering::Relaxed),
         }
+    }
+
+    /// Announces this `max_memory` from now on.
+    pub(crate) fn announce_limit(&self, limit: MemoryLimit) {
+        let bytes = limit.as_bytes().unwrap_or_default();
+        if self.limit.swap(bytes, Ordering::Relaxed) != bytes {
+            self.reannounce();
+        }
+    }
+
+    /// Whether this node may have flush marks of another cluster. Then it must not send its data.
+    pub(crate) fn is_from_other_cluster(&self) -> bool {
+        self.is_from_other_cluster.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_from_other_cluster(&self, is_from_other: bool) {
+        self.is_from_other_cluster.store(is_from_other, Ordering::Release);
     }
 
     /// From now on, this node announces its horizon, because it is among the members with whom it was
@@ -179,6 +203,7 @@ impl Members {
                 // The sender hears of this cluster in the answer or in the call, and asks to join.
                 Some(ClusterRelation::AwaitTheirs) => return false,
                 Some(ClusterRelation::JoinTheirs) => {
+                    self.set_from_other_cluster(true);
                     self.peer_states.give_up(view.others().map(|(member, _)| member.id));
                     self.join_again(view, view.me().generation);
                 }

@@ -38,6 +38,8 @@ struct PeerState {
     version: String,
     /// Whether it lacks no acknowledged write.
     is_complete: bool,
+    /// Its `max_memory`, or 0.
+    max_memory: u64,
 }
 
 impl PeerStates {
@@ -48,8 +50,10 @@ impl PeerStates {
         let members = announcement.members.iter().filter(|m| m.phase != Phase::Left);
         let knows = members.map(|member| member.id).collect();
         let (sender, version) = (announcement.sender.id, announcement.version.clone());
-        let is_complete = announcement.is_complete;
-        self.stated.lock().insert(sender, PeerState { horizon, knows, version, is_complete });
+        let (is_complete, max_memory) = (announcement.is_complete, announcement.max_memory);
+        self.stated
+            .lock()
+            .insert(sender, PeerState { horizon, knows, version, is_complete, max_memory });
         self.note_heard(sender);
         horizon
     }
@@ -62,6 +66,12 @@ impl PeerStates {
     /// Whether a member lacks no acknowledged write, as last announced.
     pub(crate) fn is_complete(&self, member: NodeId) -> bool {
         self.stated.lock().get(&member).is_some_and(|stated| stated.is_complete)
+    }
+
+    /// The `max_memory` of a member, as last announced. `u64::MAX` if it has none.
+    pub(crate) fn limit_of(&self, member: NodeId) -> u64 {
+        let limit = self.stated.lock().get(&member).map(|stated| stated.max_memory);
+        limit.filter(|limit| *limit > 0).unwrap_or(u64::MAX)
     }
 
     /// The release that a member runs, as last announced.

@@ -259,9 +259,14 @@ impl AntiEntropy {
                     return Ok((Compared::Equal, began));
                 }
             }
+            if let Some(horizon) = peer_horizon.filter(|_| round == 0) {
+                self.exchange_context.renew_removals(peer, differing.clone(), horizon).await?;
+            }
             let moved = self.exchange(peer, differing, peer_horizon, true).await?;
-            tracing::info!(peer = %peer.id, pulled = moved.pulled, pushed = moved.pushed,
-                refused = moved.refused, "data synced with a member");
+            if moved.pulled + moved.pushed + moved.refused > 0 {
+                tracing::info!(peer = %peer.id, pulled = moved.pulled, pushed = moved.pushed,
+                    refused = moved.refused, "data synced with a member");
+            }
             if moved.refused > 0 {
                 // This node lacks them until its clock is right, or until their time has come.
                 break;
@@ -359,6 +364,9 @@ impl AntiEntropy {
     /// Returns whether every comparison succeeded.
     async fn compare_with_all_due(&self) -> bool {
         let view = self.members.view();
+        if self.members.is_from_other_cluster() {
+            return false;
+        }
         let due = std::mem::take(&mut *self.due.lock());
         let mut all_well = true;
         for id in due {

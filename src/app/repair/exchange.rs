@@ -86,7 +86,8 @@ pub(crate) struct Exchange<'a> {
     gives: bool,
     to_push: Vec<KeyedEntry>,
     to_push_bytes: usize,
-    to_fetch: Vec<Key>,
+    /// Each with the timestamp of its summary.
+    to_fetch: Vec<(Key, Timestamp)>,
     to_fetch_bytes: usize,
     moved: ExchangeResult,
 }
@@ -164,7 +165,12 @@ impl<'a> Exchange<'a> {
             let ours = self.from.replica.read(&theirs.key);
             let ours = ours.get(theirs.part);
             let remedy = SyncAction::of(ours, &theirs, self.peer_horizon);
-            if remedy == SyncAction::Unheld {
+            // The peer gets the removal with its own bucket. A joining node has to see whether that counts.
+            let is_covered = || {
+                self.peer_horizon.is_none()
+                    && self.from.replica.store().covers(&theirs.key, theirs.version.timestamp)
+            };
+            if remedy == SyncAction::Unheld || (ours.is_none() && is_covered()) {
                 continue;
             }
             self.theirs.insert((theirs.key.clone(), theirs.part));
@@ -173,7 +179,7 @@ impl<'a> Exchange<'a> {
                 (SyncAction::Take, _) if self.moved.no_space_here > 0 && !theirs.is_tombstone => {
                     self.moved.no_space_here += 1;
                 }
-                (SyncAction::Take, _) => self.ask_for(theirs.key).await?,
+                (SyncAction::Take, _) => self.ask_for(theirs.key, theirs.version.timestamp).await?,
                 (SyncAction::Give, Some(ours)) => {
                     self.give(KeyedEntry::new(theirs.key, ours.clone())).await?;
                 }
@@ -183,8 +189,8 @@ impl<'a> Exchange<'a> {
         Ok(())
     }
 
-    async fn ask_for(&mut self, key: Key) -> Result<(), PeerError> {
-        if self.to_fetch.last() == Some(&key) {
+    async fn ask_for(&mut self, key: Key, written: Timestamp) -> Result<(), PeerError> {
+        if self.to_fetch.last().is_some_and(|(last, _)| *last == key) {
             // Both entries of the key differ, and they come together.
             return Ok(());
         }
@@ -193,7 +199,7 @@ impl<'a> Exchange<'a> {
             self.fetch().await?;
         }
         self.to_fetch_bytes += key.stored().len();
-        self.to_fetch.push(key);
+        self.to_fetch.push((key, written));
         Ok(())
     }
 
@@ -202,7 +208,8 @@ impl<'a> Exchange<'a> {
         if self.to_fetch.is_empty() {
             return Ok(());
         }
-        let keys = std::mem::take(&mut self.to_fetch);
+        let wanted = std::mem::take(&mut self.to_fetch);
+        let keys: Vec<_> = wanted.iter().map(|(key, _)| key.clone()).collect();
         self.to_fetch_bytes = 0;
         let asked: HashSet<Key> = keys.iter().cloned().collect();
         let mut arrived = HashSet::new();
@@ -216,7 +223,11 @@ impl<'a> Exchange<'a> {
             arrived.extend(chunk.entries.iter().map(|got| got.key.clone()));
             self.merge(chunk.entries).await?;
         }
-        self.moved.vanished += (asked.len() - arrived.len()) as u64;
+        for (key, written) in wanted.into_iter().filter(|(key, _)| !arrived.contains(key)) {
+            // An element that passes through a queue may be gone before it is fetched.
+            self.moved.vanished += u64::from(!self.from.replica.read(&key).is_empty());
+            self.moved.note(written);
+        }
         Ok(())
     }
 
@@ -319,7 +330,8 @@ impl<'a> Exchange<'a> {
             return Ok(());
         }
         let writes = std::mem::take(&mut self.to_push);
-        let oldest = writes.iter().map(|write| write.entry.version.timestamp).min();
+        let sent: Vec<_> =
+            writes.iter().map(|it| (it.key.clone(), it.entry.version.timestamp)).collect();
         let (count, payload) = (writes.len() as u64, std::mem::take(&mut self.to_push_bytes));
         self.from.count(|counts| {
             counts.entries_pushed += count;
@@ -329,7 +341,9 @@ impl<'a> Exchange<'a> {
         match self.from.transport.push(self.peer, writes, timeout).await {
             Ok(()) => {
                 self.moved.pushed += count;
-                if let Some(at) = oldest {
+                // The peer may only have lacked an entry because its removal was on the way here.
+                let store = self.from.replica.store();
+                for (_, at) in sent.into_iter().filter(|(key, at)| !store.covers(key, *at)) {
                     self.moved.note(at);
                 }
             }
@@ -342,7 +356,7 @@ impl<'a> Exchange<'a> {
 }
 
 /// A stream that must not stall, and must be complete at its end.
-struct Chunks<T> {
+pub(super) struct Chunks<T> {
     stream: Box<dyn EntryStream<T>>,
     /// The timeout for the next chunk, and for those after it.
     patience: Duration,
@@ -351,11 +365,11 @@ struct Chunks<T> {
 }
 
 impl<T: Send + 'static> Chunks<T> {
-    fn new(stream: Box<dyn EntryStream<T>>, first: Duration, then: Duration) -> Self {
+    pub(super) fn new(stream: Box<dyn EntryStream<T>>, first: Duration, then: Duration) -> Self {
         Self { stream, patience: first, patience_then: then, through: None }
     }
 
-    async fn next(&mut self) -> Result<Option<EntryChunk<T>>, PeerError> {
+    pub(super) async fn next(&mut self) -> Result<Option<EntryChunk<T>>, PeerError> {
         let next = tokio::time::timeout(self.patience, self.stream.next()).await;
         self.patience = self.patience_then;
         let Some(chunk) = next.map_err(|_| PeerError::TimedOut)?.transpose()? else {

@@ -111,6 +111,9 @@ impl HintedHandoff {
         loop {
             self.drop_hints_of_departed();
             self.compare_overflowed_members();
+            for queue in self.queues.lock().values_mut() {
+                queue.prune(|key| !self.store.read(key).is_empty());
+            }
             let waiting = self.waiting().into_iter().filter(|peer| in_flight.insert(peer.id));
             deliveries.extend(waiting.map(async |peer| {
                 if !self.deliver(&peer).await {

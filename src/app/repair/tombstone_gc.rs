@@ -4,6 +4,8 @@
 //! with all others. If this proves that everybody holds everything up to a horizon (`domain/horizon.rs`), it
 //! asks each member to certify itself there, and then certifies itself. A member that does not answer is
 //! asked again next time. A member that stays behind joins again by itself.
+//!
+//! While memory is short, tombstones get no grace. If they fill it, a member that is down is given up after `min_absence`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,17 +14,29 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::app::membership::members::Members;
+use crate::app::memory::memory_guard::MemoryGuard;
 use crate::app::replica::replica::Replica;
-use crate::domain::{Liveness, MemberView, NodeId, Proposal, counted, is_proposer};
+use crate::domain::{
+    LATE_NS, Liveness, MemberView, NodeId, Pressure, Proposal, Timestamp, counted, is_proposer,
+};
 use crate::ports::{Certification, Clock, Peer, PeerTransport};
 
 use super::anti_entropy::{AntiEntropy, Compared, DifferenceCheck};
 
 /// The longest time between two proposals.
 const INTERVAL_MAX: Duration = Duration::from_secs(600);
+
+/// How often the memory is looked at, and the least time between two proposals to other members.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A proposal costs a scan of all keys on each member. So the next one waits a second for so many entries, unless memory is short.
+const ENTRIES_PER_SECOND: u64 = 100_000;
+
+/// The grace while memory is short. Members refuse a horizon that is later than [`LATE_NS`] ago by their own clocks.
+const SHORT_GRACE: Duration = Duration::from_nanos(LATE_NS + 500_000_000);
 
 /// How long a member must have had the same data. Before that, it may still receive old entries from others. It would
 /// refuse to certify itself then, and have to join again.
@@ -41,7 +55,9 @@ pub(crate) struct TombstoneGc {
     pub(crate) transport: Arc<dyn PeerTransport>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) grace: Duration,
+    pub(crate) min_absence: Duration,
     pub(crate) max_absence: Duration,
+    pub(crate) guard: Arc<MemoryGuard>,
 }
 
 /// What is remembered from one proposal to the next.
@@ -49,6 +65,8 @@ pub(crate) struct TombstoneGc {
 struct Memory {
     /// Since when members have been down.
     down_since: BTreeMap<NodeId, Instant>,
+    /// Those of them that are not waited for.
+    given_up: BTreeSet<NodeId>,
     /// Since when members have had the same data, in this generation.
     equal_since: BTreeMap<(NodeId, u64), Instant>,
     /// The last proposal, if some members have not accepted it.
@@ -62,27 +80,72 @@ impl TombstoneGc {
     pub(crate) async fn run(self, random_seed: u64) {
         let mut random = StdRng::seed_from_u64(random_seed);
         let interval = (self.grace / 10).min(INTERVAL_MAX);
-        let mut memory = Memory::default();
+        let (mut memory, mut due) = (Memory::default(), Instant::now() + interval);
         loop {
-            tokio::time::sleep(interval.mul_f64(random.random_range(0.75..1.25))).await;
-            self.collect(&mut memory).await;
+            let pause = interval.min(CHECK_INTERVAL).mul_f64(random.random_range(0.75..1.25));
+            if self.is_alone() {
+                timeout(pause, self.guard.short.notified()).await.ok();
+            } else {
+                sleep(pause).await;
+            }
+            memory.note_absences(&self.members.view());
+            let (began, pressure) = (Instant::now(), self.guard.shared().pressure());
+            if pressure >= Pressure::Short && self.is_alone() {
+                self.collect_alone().await;
+            } else if pressure >= Pressure::Short || began >= due {
+                self.collect(&mut memory, pressure).await;
+                let stats = self.replica.store().stats();
+                let seconds = (stats.keys + stats.parts + stats.tombstones) / ENTRIES_PER_SECOND;
+                due = began + interval.max(Duration::from_secs(seconds)).min(INTERVAL_MAX);
+            }
         }
     }
 
-    async fn collect(&self, memory: &mut Memory) {
+    /// Whether this node is a whole cluster. One that is only cut off is not.
+    fn is_alone(&self) -> bool {
         let view = self.members.view();
-        memory.note_absences(&view);
+        view.has_joined() && view.peers().next().is_none() && self.members.is_complete()
+    }
+
+    /// Drops all tombstones. No other node can have a write in flight.
+    async fn collect_alone(&self) {
+        let (began, before) = (Instant::now(), self.guard.own().garbage);
+        let (horizon, since) = (self.clock.now(), self.clock.uptime());
+        // Writes that were stamped before would be refused.
+        if timeout(FENCE_TIMEOUT, self.replica.settled()).await.is_ok() && self.is_alone() {
+            let horizon = Timestamp::from_nanos(horizon.as_nanos().saturating_sub(1));
+            if let Err(error) = self.replica.certify(horizon, since).await {
+                tracing::warn!(%error, "tombstones not dropped");
+            }
+        }
+        if self.guard.own().garbage > before / 4 * 3 {
+            // Most of it are keys that have expired a moment ago.
+            sleep(began.elapsed() * 4 + CHECK_INTERVAL / 10).await;
+        }
+    }
+
+    async fn collect(&self, memory: &mut Memory, pressure: Pressure) {
+        let view = self.members.view();
         if !is_proposer(&view) {
             return;
         }
         if let Some(last) = memory.last.take() {
             memory.last = self.ask(last).await;
         }
-        self.report_missing(&view, memory);
-        let given_up =
-            |id| memory.down_since.get(&id).is_some_and(|at| at.elapsed() > self.max_absence);
-        let Some(members) = counted(&view, given_up) else { return };
-        if !self.is_worth_it() {
+        let is_crowded = pressure >= Pressure::Crowded;
+        self.report_missing(
+            &view,
+            memory,
+            if is_crowded { self.min_absence.min(REPORT_AFTER) } else { REPORT_AFTER },
+        );
+        let Some(members) = self.counted(&view, memory, pressure) else { return };
+        let grace =
+            if pressure >= Pressure::Short { self.grace.min(SHORT_GRACE) } else { self.grace };
+        // Members are compared before the first tombstones come, so that these need not wait for `EQUAL_FOR`.
+        let is_known = |(id, generation): (&NodeId, &u64)| {
+            memory.equal_since.contains_key(&(*id, *generation))
+        };
+        if !self.is_worth_it(grace, pressure) && members.iter().all(is_known) {
             return;
         }
         let mut is_too_early = false;
@@ -99,14 +162,15 @@ impl TombstoneGc {
                 }
             }
         }
-        if is_too_early || !self.members.is_complete() {
+        if is_too_early || !self.members.is_complete() || !self.is_worth_it(grace, pressure) {
             return;
         }
         let evidence = self.anti_entropy.evidence();
         let (uptime, now) = (self.clock.uptime(), self.clock.now());
-        let proposal = evidence.propose(uptime, now, nanos(self.grace), &members);
+        let proposal = evidence.propose(uptime, now, nanos(grace), &members);
         // There is none if a member has restarted since it was compared.
-        let Some(proposal) = proposal.filter(|p| self.advances_horizon_enough(p.horizon)) else {
+        let Some(proposal) = proposal.filter(|p| self.advances_horizon_enough(p.horizon, grace))
+        else {
             return;
         };
         memory.last = self.ask(proposal.clone()).await;
@@ -121,10 +185,10 @@ impl TombstoneGc {
     }
 
     /// Warns about members that are away and may have writes that no other member has.
-    fn report_missing(&self, view: &MemberView, memory: &mut Memory) {
+    fn report_missing(&self, view: &MemberView, memory: &mut Memory, away_for: Duration) {
         let has_left = |id| view.peers().all(|member| member.id != id);
         let is_away = |id: &NodeId| {
-            let is_long = |since: &Instant| since.elapsed() > REPORT_AFTER;
+            let is_long = |since: &Instant| since.elapsed() > away_for;
             has_left(*id) || memory.down_since.get(id).is_some_and(is_long)
         };
         let missing: Vec<_> = self.members.uncompared().into_iter().filter(is_away).collect();
@@ -137,14 +201,45 @@ impl TombstoneGc {
         memory.missing = missing;
     }
 
-    fn is_worth_it(&self) -> bool {
-        let newest = self.clock.now().as_nanos().saturating_sub(nanos(self.grace));
-        self.replica.store().stats().tombstones > 0
-            && self.advances_horizon_enough(crate::domain::Timestamp::from_nanos(newest))
+    /// The members that must hold everything, with their generations. `None` while one is waited for.
+    fn counted(
+        &self,
+        view: &MemberView,
+        memory: &mut Memory,
+        pressure: Pressure,
+    ) -> Option<BTreeMap<NodeId, u64>> {
+        let patience = if pressure >= Pressure::Crowded {
+            self.min_absence.min(self.max_absence)
+        } else {
+            self.max_absence
+        };
+        // A member that may have writes which a majority lacks is never given up.
+        let is_overdue = |id| {
+            self.members.is_complete()
+                && memory.down_since.get(&id).is_some_and(|at| at.elapsed() > patience)
+        };
+        let members = counted(view, |id| memory.given_up.contains(&id) || is_overdue(id))?;
+        for member in view.peers().filter(|it| !members.contains_key(&it.id)) {
+            if memory.given_up.insert(member.id) {
+                tracing::warn!(
+                    peer = %member.id,
+                    addr = %member.grpc_addr,
+                    down_for = ?patience,
+                    "no longer waiting for this member to drop tombstones; it will join again, and values that only it has go to its quarantine"
+                );
+            }
+        }
+        Some(members)
     }
 
-    fn advances_horizon_enough(&self, horizon: crate::domain::Timestamp) -> bool {
-        horizon.nanos_after(self.replica.horizon()) >= (nanos(self.grace) / 10).max(1)
+    fn is_worth_it(&self, grace: Duration, pressure: Pressure) -> bool {
+        let newest = self.clock.now().as_nanos().saturating_sub(nanos(grace));
+        (pressure >= Pressure::Short || self.replica.store().stats().tombstones > 0)
+            && self.advances_horizon_enough(Timestamp::from_nanos(newest), grace)
+    }
+
+    fn advances_horizon_enough(&self, horizon: Timestamp, grace: Duration) -> bool {
+        horizon.nanos_after(self.replica.horizon()) >= (nanos(grace) / 20).max(1)
     }
 
     /// Asks the members of a proposal to certify themselves. Returns a proposal for those that must be asked again.
@@ -180,6 +275,7 @@ impl Memory {
                 && view.get(*id).is_some_and(|member| member.generation == *generation)
         });
         self.down_since.retain(|id, _| view.liveness(*id) == Liveness::Down);
+        self.given_up.retain(|id| self.down_since.contains_key(id));
         for member in view.peers().filter(|m| view.liveness(m.id) == Liveness::Down) {
             self.down_since.entry(member.id).or_insert_with(Instant::now);
         }

@@ -22,13 +22,16 @@ const CHUNK_KEYS: usize = 32;
 /// Then other threads get time to take the lock of the record, which need not be fair.
 const STEPS_WITHOUT_PAUSE: u32 = 8;
 
+/// How long an expired value is kept while memory is short. Requests take less, unless their clients ask for more time.
+const BRIEFLY_KEPT_NS: u64 = 3_000_000_000;
+
 /// Shorter queues are not cleaned.
 const MIN_CLEANED_KEYS: usize = 100_000;
 
 impl Replica {
-    /// The number of expired keys whose values were freed since the start.
+    /// The number of keys that have expired since the start.
     pub(crate) fn expired(&self) -> u64 {
-        self.freed_keys.load(Ordering::Relaxed)
+        self.expired_keys.load(Ordering::Relaxed)
     }
 
     /// A freed value becomes a lost one if its key lives. Its sender may not know yet that the key was extended.
@@ -40,8 +43,8 @@ impl Replica {
         write.mark_lost_if_key_is_live(whole, self.hlc.now())
     }
 
-    /// Frees the values of expired keys for as long as the node runs.
-    pub(crate) async fn run_expiry(&self) {
+    /// Frees the values of expired keys for as long as the node runs: sooner while memory `is_short`.
+    pub(crate) async fn run_expiry(&self, is_short: impl Fn() -> bool) {
         let mut clean_len = 0;
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -54,8 +57,9 @@ impl Replica {
                 if ended.is_empty() {
                     break;
                 }
+                let kept_ns = if is_short() { BRIEFLY_KEPT_NS } else { KEPT_NS };
                 for key in ended {
-                    self.free(key).await;
+                    self.free(key, kept_ns).await;
                 }
                 tokio::task::yield_now().await;
             }
@@ -89,7 +93,8 @@ impl Replica {
             let until = self.store.record(key).and_then(|record| record.life().until());
             // Later, the key is only here to be freed.
             if until.is_some_and(|until| until <= now) {
-                self.store.change(key, &KeyChange::End { now });
+                let is_new = self.store.change(key, &KeyChange::End { now });
+                self.expired_keys.fetch_add(is_new.into(), Ordering::Relaxed);
                 if Some(*queued_for) <= until {
                     self.feed.note(key, || true);
                 }
@@ -101,19 +106,18 @@ impl Replica {
     /// Makes the counts of keys more exact: some that have just expired stop counting.
     pub(crate) fn count_expired(&self) {
         for key in self.end_some(8 * CHUNK_KEYS) {
-            self.queue_again(key);
+            self.queue_again(key, BRIEFLY_KEPT_NS);
         }
     }
 
     /// Frees the values of a key that has expired some time ago.
-    async fn free(&self, key: Key) {
+    async fn free(&self, key: Key, kept_ns: u64) {
         let mut steps = 0_u32;
         loop {
             // For each step, because the clock may have been corrected meanwhile.
             let now = self.hlc.now();
-            let through = Timestamp::from_nanos(now.as_nanos().saturating_sub(KEPT_NS));
-            let is_due =
-                self.store.record(&key).and_then(|it| it.due()).is_some_and(|due| due <= now);
+            let through = Timestamp::from_nanos(now.as_nanos().saturating_sub(kept_ns));
+            let is_due = self.due(&key, now, kept_ns).is_some_and(|due| due <= now);
             if !is_due || !self.store.change(&key, &KeyChange::Free { through }) {
                 break;
             }
@@ -124,14 +128,21 @@ impl Replica {
                 tokio::task::yield_now().await;
             }
         }
-        self.freed_keys.fetch_add(u64::from(steps > 0), Ordering::Relaxed);
-        self.queue_again(key);
+        self.queue_again(key, kept_ns);
+    }
+
+    /// When a key has to be looked at again, if its values are kept for so long after it has expired.
+    fn due(&self, key: &Key, now: Timestamp, kept_ns: u64) -> Option<Timestamp> {
+        let record = self.store.record(key)?;
+        let expired = record.life().until().filter(|until| *until <= now);
+        record.due().map(|due| expired.map_or(due, |at| due.min(at.plus_nanos(kept_ns))))
     }
 
     /// It was extended, or its values are still kept.
-    fn queue_again(&self, key: Key) {
-        if let Some(due) = self.store.record(&key).and_then(|record| record.due()) {
-            self.store.due.lock().push(key, due.max(self.hlc.now()));
+    fn queue_again(&self, key: Key, kept_ns: u64) {
+        let now = self.hlc.now();
+        if let Some(due) = self.due(&key, now, kept_ns) {
+            self.store.due.lock().push(key, due.max(now));
         }
     }
 

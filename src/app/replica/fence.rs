@@ -139,7 +139,7 @@ impl Fence {
     pub(crate) fn note_dropped(&self, tombstones: u64) {
         if tombstones > 0 {
             self.dropped.fetch_add(tombstones, Ordering::Relaxed);
-            tracing::info!(tombstones, "old tombstones dropped");
+            tracing::debug!(tombstones, "old tombstones dropped");
         }
     }
 

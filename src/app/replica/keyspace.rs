@@ -5,21 +5,25 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::domain::{
-    Bucket, BucketSet, Cursor, DATABASES, Digest, DigestLevel, Editor, Effect, Entry, ExpiryQueue,
-    Key, KeyChange, KeyHash, KeyList, KeyPage, KeyState, KeyedEntry, Merged, PARTITION_BUCKETS,
-    PARTITIONS, Partition, ReadTarget, Record, SLICES, StoreStats, Timestamp, split_database,
+    Bucket, BucketSet, Cursor, DATABASES, Digest, DigestLevel, Editor, Effect, Entry, Eviction,
+    ExpiryQueue, Floor, InternalKey, Key, KeyChange, KeyHash, KeyList, KeyPage, KeyState,
+    KeyedEntry, MemoryLimit, MemoryUse, Merged, PARTITION_BUCKETS, PARTITIONS, Partition,
+    ReadTarget, Record, SLICES, StoreStats, Timestamp, Version, split_database,
 };
 use crate::ports::Store;
 
+use super::flush_mark::FlushMark;
+
 /// How many records a scan takes from the store at a time.
-const SCANNED_AT_ONCE: usize = 1_024;
+pub(crate) const SCANNED_AT_ONCE: usize = 1_024;
 
 /// More memory than this is freed on another thread, if there is one. It would take about half a millisecond.
 const FREED_AT_ONCE_BYTES: u64 = 1 << 20;
@@ -42,8 +46,13 @@ pub struct Keyspace {
     partitions: Box<[Mutex<PartitionState>]>,
     digest: AtomicU64,
     /// See [`StoreStats::to_array`].
-    stats: [AtomicU64; 6],
+    stats: [AtomicU64; 7],
     keys: [KeyCounts; DATABASES as usize],
+    /// What the [internal keys](InternalKey) say. The policy is one more than its number, or 0.
+    marks: [FlushMark; DATABASES as usize],
+    eviction: AtomicU8,
+    /// Notified when there is something to [sweep](Self::sweep).
+    pub(super) flushed: Notify,
     /// Each key is queued for the time when its record is [due](Record::due), or for an earlier one.
     pub(super) due: Mutex<ExpiryQueue>,
     /// Held during a recount, so that there is only one at a time.
@@ -63,6 +72,8 @@ struct PartitionState {
     digests: Digests,
     /// About how many entries it has.
     entries: u64,
+    /// How many records each database has in it.
+    records: [u32; DATABASES as usize],
     /// While the partition is recounted: what the records that have changed were when that began.
     changed: Option<BTreeMap<Key, Record>>,
 }
@@ -71,6 +82,8 @@ struct PartitionState {
 pub(crate) struct Replacement {
     hash: KeyHash,
     old: Record,
+    /// The flush mark of its database when it was taken.
+    mark: Option<Version>,
     new: Record,
     effect: Option<Effect>,
     /// The result of each write, with its number.
@@ -114,6 +127,9 @@ impl Keyspace {
             digest: AtomicU64::new(0),
             stats: Default::default(),
             keys: Default::default(),
+            marks: Default::default(),
+            eviction: AtomicU8::new(0),
+            flushed: Notify::new(),
             due: Mutex::default(),
             recounting: Mutex::default(),
         }
@@ -126,7 +142,60 @@ impl Keyspace {
 
     /// All that is held of the key that this belongs to.
     pub fn record(&self, key: &Key) -> Option<Record> {
-        self.store.read(KeyHash::of_bytes(key.as_bytes()), key.as_bytes())
+        let record = self.store.read(KeyHash::of_bytes(key.as_bytes()), key.as_bytes())?;
+        Some(self.without_flushed(&record).unwrap_or(record))
+    }
+
+    fn mark_of(&self, key: &[u8]) -> Option<&FlushMark> {
+        self.marks.get(split_database(key).0 as usize)
+    }
+
+    /// What is left of a record that has not been swept yet. `None` if that is all of it.
+    #[inline]
+    fn without_flushed(&self, record: &Record) -> Option<Record> {
+        record.flushed(self.mark_of(record.key())?.unswept()?)
+    }
+
+    /// The version of the flush mark that covers an entry, if one does.
+    #[inline]
+    pub(super) fn flush_over(&self, write: &KeyedEntry) -> Option<Version> {
+        let mark = self.mark_of(write.key.as_bytes())?.version();
+        mark.filter(|mark| write.effective_time() <= mark.timestamp)
+    }
+
+    /// Whether a floor, a flush mark or the tombstone of a key removes an entry of this key or part with this timestamp.
+    pub(crate) fn covers(&self, key: &Key, timestamp: Timestamp) -> bool {
+        let mark = self.mark_of(key.as_bytes()).and_then(FlushMark::version);
+        let removal = self.record(key).and_then(|record| record.removal_of(key));
+        mark.max(removal).is_some_and(|removal| timestamp < removal.timestamp)
+    }
+
+    /// The live elements or keys that a floor or a flush mark would remove. For a mark, this costs a scan of all keys.
+    pub(crate) fn covered_by(&self, write: &KeyedEntry) -> KeyList {
+        let written = write.entry.version.timestamp;
+        if let Some(floor) = Floor::of(write) {
+            let record = self.record(&write.key);
+            return record.iter().flat_map(|it| it.elements_below(floor, written)).collect();
+        }
+        let Some(database) =
+            InternalKey::flushed_by(write).filter(|it| !self.keys_by_partition(*it).is_empty())
+        else {
+            return KeyList::default();
+        };
+        let records =
+            self.records(KeyHash::ALL).map(|(_, it)| self.without_flushed(&it).unwrap_or(it));
+        let is_covered = |it: &Record| {
+            split_database(it.key()).0 == database
+                && it.predates(written)
+                && it.key_type(written).is_some()
+        };
+        records.filter(is_covered).map(|record| Key::of_record(&record)).collect()
+    }
+
+    /// The eviction policy that was set at run time.
+    pub(crate) fn eviction(&self) -> Option<Eviction> {
+        let number = self.eviction.load(Ordering::Relaxed).checked_sub(1)?;
+        Eviction::ALL.get(usize::from(number)).map(|(policy, _)| *policy)
     }
 
     /// See [`Record::read`].
@@ -153,18 +222,25 @@ impl Keyspace {
     /// Begins to change a snapshot of the record of a key.
     pub(crate) fn begin_replacement(&self, key: &Key) -> Replacement {
         let hash = KeyHash::of_bytes(key.as_bytes());
-        let old =
-            self.store.read(hash, key.as_bytes()).unwrap_or_else(|| Record::new(key.as_bytes()));
-        Replacement { hash, new: old.clone(), old, effect: None, results: Vec::new() }
+        let mark = self.mark_of(key.as_bytes()).and_then(FlushMark::version);
+        let old = self.record(key).unwrap_or_else(|| Record::new(key.as_bytes()));
+        Replacement { hash, new: old.clone(), old, mark, effect: None, results: Vec::new() }
+    }
+
+    /// The same for a key that counts as empty, because a flush is about to be committed. It cannot replace the record.
+    pub(crate) fn begin_empty(key: &Key) -> Replacement {
+        let (hash, old) = (KeyHash::of_bytes(key.as_bytes()), Record::new(key.as_bytes()));
+        Replacement { hash, new: old.clone(), old, mark: None, effect: None, results: Vec::new() }
     }
 
     /// Puts a changed snapshot in the place of its record, and returns the result of each write. If the record has changed
     /// meanwhile, this does nothing and returns none.
     pub(super) fn replace(&self, replacement: Replacement) -> Vec<(usize, Merged)> {
-        let Replacement { hash, old, new, mut effect, results } = replacement;
+        let Replacement { hash, old, mark, new, mut effect, results } = replacement;
         self.update(hash, &Key::of_record(&old), |record| {
-            let effect = effect
-                .take_if(|_| record.is_same(&old) || (record.is_empty() && old.is_empty()))?;
+            let is_same = record.is_same(&old) || (record.is_empty() && old.is_empty());
+            let is_flushed = self.mark_of(old.key()).and_then(FlushMark::version) > mark;
+            let effect = effect.take_if(|_| is_same && !is_flushed)?;
             *record = new.clone();
             Some(effect)
         });
@@ -178,16 +254,28 @@ impl Keyspace {
         mut change: impl FnMut(&mut Record) -> Option<Effect>,
     ) {
         let (mut partition, mut effect) = (self.partition(hash.partition()).lock(), None);
+        let mark = self.mark_of(key.as_bytes());
         self.store.update(hash, key.as_bytes(), &mut |record| {
             if let Some(changed) = &mut partition.changed {
                 changed.entry(key.whole()).or_insert_with(|| record.clone());
             }
-            effect = change(record);
+            match mark.and_then(|mark| Some((mark, mark.unswept()?))) {
+                None => effect = change(record),
+                Some(unswept) => effect = sweep_and_change(hash, record, unswept, &mut change),
+            }
+            if mark.is_none() {
+                self.note_internal(record);
+            }
         });
         let Some(effect) = effect else { return };
         self.flip(&mut partition, effect.digests());
         let entries = |stats: StoreStats| stats.keys + stats.parts + stats.tombstones;
         partition.entries = partition.entries + entries(effect.after) - entries(effect.before);
+        if let Some(records) = partition.records.get_mut(split_database(key.as_bytes()).0 as usize)
+        {
+            let exists = |stats: StoreStats| u32::from(stats.memory_bytes > 0);
+            *records = *records + exists(effect.after) - exists(effect.before);
+        }
         self.count(hash.partition(), key, &effect);
         drop(partition);
         if let Some(due) = effect.due {
@@ -197,6 +285,22 @@ impl Keyspace {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             runtime.spawn_blocking(move || drop(effect));
+        }
+    }
+
+    fn note_internal(&self, record: &Record) {
+        let own = || record.read(&Key::of_record(record)).own;
+        match InternalKey::of(record.key()) {
+            Some(InternalKey::Flush(database)) => {
+                let mark = own().filter(Entry::is_tombstone).map(|it| it.version.timestamp);
+                self.marks.get(database as usize).into_iter().for_each(|it| it.set(mark));
+                self.flushed.notify_one();
+            }
+            Some(InternalKey::Eviction) => {
+                let policy = own().and_then(|own| own.value()?.as_text()?.parse::<Eviction>().ok());
+                self.eviction.store(policy.map_or(0, |it| it as u8 + 1), Ordering::Relaxed);
+            }
+            Some(InternalKey::Evicted) | None => {}
         }
     }
 
@@ -226,8 +330,18 @@ impl Keyspace {
     /// Merges an entry in. A node must have logged it.
     pub fn merge(&self, write: &KeyedEntry) -> Merged {
         let mut merged = Merged::Unchanged;
-        self.edit(&write.key, |editor| merged = editor.merge(write));
+        self.edit(&write.key, |editor| merged = self.unless_flushed(write, || editor.merge(write)));
         merged
+    }
+
+    /// Merges an entry in with this function, unless a flush mark covers it. Only right during an [edit](Self::edit).
+    #[inline]
+    pub(super) fn unless_flushed(
+        &self,
+        write: &KeyedEntry,
+        merge: impl FnOnce() -> Merged,
+    ) -> Merged {
+        self.flush_over(write).map_or_else(merge, |by| Merged::Superseded { by })
     }
 
     /// Merges entries of one key in, so that readers see all of them or none. Appends their results.
@@ -235,13 +349,17 @@ impl Keyspace {
         let Some(KeyedEntry { key, .. }) = writes.first() else { return };
         if writes.len() > MERGED_UNDER_LOCK {
             let mut next = self.begin_replacement(key);
-            next.merge(writes, 0..writes.len());
+            if writes.iter().all(|write| self.flush_over(write).is_none()) {
+                next.merge(writes, 0..writes.len());
+            }
             let merged = self.replace(next);
             if !merged.is_empty() {
                 return results.extend(merged.into_iter().map(|(_, merged)| merged));
             }
         }
-        self.edit(key, |editor| results.extend(writes.iter().map(|write| editor.merge(write))));
+        self.edit(key, |editor| {
+            results.extend(writes.iter().map(|it| self.unless_flushed(it, || editor.merge(it))));
+        });
     }
 
     /// See [`Editor::change`].
@@ -281,19 +399,51 @@ impl Keyspace {
         self.partition(partition).lock().entries > LARGE_PARTITION
     }
 
-    /// The current counts and sizes.
+    /// The current counts and sizes. What was flushed and is not swept yet counts as garbage, by its share of the keys.
     pub fn stats(&self) -> StoreStats {
-        StoreStats::from_array(self.stats.each_ref().map(|count| count.load(Ordering::Relaxed)))
+        let mut stats =
+            StoreStats::from_array(self.stats.each_ref().map(|it| it.load(Ordering::Relaxed)));
+        let unswept = self.unswept_keys();
+        stats.keys = (0..DATABASES).map(|database| self.keys_of(database)).sum();
+        let live = u128::from(stats.memory_bytes.saturating_sub(stats.garbage_bytes));
+        let flushed = (live * u128::from(unswept)).checked_div(u128::from(stats.keys + unswept));
+        stats.garbage_bytes += flushed.and_then(|it| u64::try_from(it).ok()).unwrap_or(0);
+        stats
+    }
+
+    /// The part of [`stats`](Self::stats) that writes need.
+    pub(crate) fn memory(&self, limit: MemoryLimit) -> MemoryUse {
+        let [.., used, garbage] = &self.stats;
+        let (used, mut garbage) = (used.load(Ordering::Relaxed), garbage.load(Ordering::Relaxed));
+        if self.marks.iter().any(|mark| mark.unswept().is_some()) {
+            garbage = self.stats().garbage_bytes;
+        }
+        MemoryUse {
+            limit: limit.as_bytes().unwrap_or(u64::MAX),
+            live: used.saturating_sub(garbage),
+            garbage,
+        }
+    }
+
+    /// About how many keys were flushed and are still in the store.
+    pub(super) fn unswept_keys(&self) -> u64 {
+        let of_one = |(keys, mark): (&KeyCounts, &FlushMark)| {
+            Some(keys.all.load(Ordering::Relaxed).saturating_sub(mark.keys()?))
+        };
+        self.keys.iter().zip(&self.marks).filter_map(of_one).sum()
     }
 
     /// [`StoreStats::keys`] for one database.
     pub fn keys_of(&self, database: u32) -> u64 {
-        self.keys.get(database as usize).map_or(0, |keys| keys.all.load(Ordering::Relaxed))
+        let found = self.keys.get(database as usize).zip(self.marks.get(database as usize));
+        found.map_or(0, |(keys, mark)| {
+            mark.keys().unwrap_or_else(|| keys.all.load(Ordering::Relaxed))
+        })
     }
 
-    /// [`StoreStats::keys`] for each partition of a database. Empty if it has no keys.
+    /// [`StoreStats::keys`] for each partition of a database, with those that are not swept yet. Empty if there are none.
     fn keys_by_partition(&self, database: u32) -> &[AtomicU32] {
-        let keys = self.keys.get(database as usize).filter(|_| self.keys_of(database) > 0);
+        let keys = self.keys.get(database as usize).filter(|it| it.all.load(Ordering::Relaxed) > 0);
         keys.and_then(|keys| keys.by_partition.get()).map_or(&[], |counts| counts)
     }
 
@@ -370,8 +520,11 @@ impl Keyspace {
         let (mut page, mut last) = (KeyPage::default(), from);
         let first = KeyHash::from_u64(from.first_hash());
         let databases = database.map_or(0..DATABASES, |only| only..only + 1);
-        let counts: Vec<_> =
-            databases.map(|it| self.keys_by_partition(it)).filter(|it| !it.is_empty()).collect();
+        let counts: Vec<_> = databases
+            .clone()
+            .map(|it| self.keys_by_partition(it))
+            .filter(|it| !it.is_empty())
+            .collect();
         let next_used = |from: usize| {
             let has_keys = |count: &AtomicU32| count.load(Ordering::Relaxed) > 0;
             let skipped = counts.iter().filter_map(|it| it.get(from..)?.iter().position(has_keys));
@@ -391,8 +544,13 @@ impl Keyspace {
                 }
                 let name = record.key();
                 if name.starts_with(prefix)
-                    && database.is_none_or(|only| split_database(name).0 == only)
-                    && record.key_type(now).is_some()
+                    && databases.contains(&split_database(name).0)
+                    && self
+                        .without_flushed(record)
+                        .as_ref()
+                        .unwrap_or(record)
+                        .key_type(now)
+                        .is_some()
                 {
                     page.keys.push(Key::of_record(record));
                 }
@@ -404,8 +562,32 @@ impl Keyspace {
         page
     }
 
+    /// Drops what flush marks cover. Costs a scan of the partitions in which their databases have records, unless that was done
+    /// before.
+    pub fn sweep(&self) {
+        let changes = self.marks.each_ref().map(FlushMark::changes);
+        let unswept = self.marks.each_ref().map(|mark| mark.unswept().is_some());
+        // The lock also waits for an edit that began before the mark came.
+        let has_any = |partition: &Partition| {
+            let records = self.partition(*partition).lock().records;
+            records.into_iter().zip(unswept).any(|(records, is_unswept)| is_unswept && records > 0)
+        };
+        let partitions = Partition::all().take_while(|_| unswept.contains(&true)).filter(has_any);
+        for (hash, record) in partitions.flat_map(|it| self.records(KeyHash::all_of(it))) {
+            let mark = self.mark_of(record.key()).and_then(FlushMark::unswept);
+            if mark.is_some_and(|mark| record.predates(mark.timestamp)) {
+                let key = Key::of_record(&record);
+                drop(record);
+                self.update(hash, &key, |_| None);
+            }
+        }
+        self.marks.iter().zip(changes).for_each(|(mark, changes)| mark.note_swept(changes));
+    }
+
     /// Drops what [`Editor::forget`] does not keep, in small steps. Returns how many entries were dropped. Costs a scan of all keys.
     pub fn forget(&self, horizon: Timestamp) -> u64 {
+        // The marks may go.
+        self.sweep();
         let mut dropped = 0;
         for (_, record) in self.records(KeyHash::ALL).filter(|(_, it)| it.may_forget(horizon)) {
             let (key, mut is_done) = (Key::of_record(&record), false);
@@ -462,4 +644,24 @@ impl Keyspace {
         let by = std::array::from_fn(|place| if place == index { by } else { 0 });
         self.flip(&mut self.partition(bucket.hashes().start().partition()).lock(), &by);
     }
+}
+
+/// Changes a record in a database that is not swept yet. What the mark covers goes first.
+#[cold]
+fn sweep_and_change(
+    hash: KeyHash,
+    record: &mut Record,
+    (mark, version): (&FlushMark, Version),
+    change: &mut dyn FnMut(&mut Record) -> Option<Effect>,
+) -> Option<Effect> {
+    let is_old = record.predates(version.timestamp);
+    let mut all = is_old.then(|| record.edit(hash, |editor| editor.flush(version)).1);
+    match (&mut all, change(record)) {
+        (Some(all), Some(next)) => all.extend(next),
+        (None, next) => all = next,
+        (Some(_), None) => {}
+    }
+    let Effect { before, after, .. } = all.as_ref()?;
+    mark.add_keys(after.keys.cast_signed() - if is_old { 0 } else { before.keys.cast_signed() });
+    all
 }

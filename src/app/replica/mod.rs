@@ -5,6 +5,7 @@
 pub(crate) mod certification;
 pub(crate) mod expiry;
 pub(crate) mod fence;
+mod flush_mark;
 pub(crate) mod in_flight;
 pub(crate) mod keyspace;
 pub(crate) mod log_health;

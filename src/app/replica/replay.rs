@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::app::hooks::chain::Resumption;
-use crate::domain::{KeyChange, KeyedEntry, Merged, NodeId, Timestamp};
+use crate::domain::{Entry, InternalKey, Key, KeyChange, KeyedEntry, Merged, NodeId, Timestamp};
 use crate::ports::{LogRecord, ReplayVisitor};
 
 use super::fence::Horizon;
@@ -65,11 +65,34 @@ impl LogReplay {
             let is_mine = version.node == *me && !write.entry.is_freed();
             is_mine && resumption.includes(version.timestamp)
         });
+        let covered =
+            (told.is_some() && write.covers_others()).then(|| self.store.covered_by(write));
         let mut merged = Merged::Unchanged;
-        self.store.edit(&write.key, |editor| merged = editor.replay(write, self.logged_horizon));
+        self.store.edit(&write.key, |editor| {
+            merged = self.store.unless_flushed(write, || editor.replay(write, self.logged_horizon));
+        });
         if let (Merged::Applied { .. }, Some((_, resumption))) = (merged, told) {
-            resumption.tell(write);
+            match covered {
+                Some(keys) => keys.for_each(|key| {
+                    resumption.tell(&KeyedEntry::new(key, Entry::tombstone(version)));
+                }),
+                None if write.key.is_internal() => {}
+                None => resumption.tell(write),
+            }
         }
+        // Otherwise the start could need much more memory than the node had before.
+        if InternalKey::flushed_by(write).is_some()
+            && self.store.unswept_keys() > self.store.stats().keys + 1_000
+        {
+            self.store.sweep();
+        }
+    }
+
+    fn change(&self, key: &Key, change: &KeyChange) {
+        if key.is_internal() {
+            self.store.sweep();
+        }
+        self.store.change(key, change);
     }
 
     /// The timestamps from which the clock continues after the replay.
@@ -104,10 +127,10 @@ impl ReplayVisitor for LogReplay {
             }
             // In order: what follows for this key may be older, and counts.
             LogRecord::Expunged { key, version } => {
-                self.store.change(&key, &KeyChange::Expunge(version));
+                self.change(&key, &KeyChange::Expunge(version));
             }
             LogRecord::Restamped { key, version, timestamp } => {
-                self.store.change(&key, &KeyChange::Restamp(version, timestamp));
+                self.change(&key, &KeyChange::Restamp(version, timestamp));
             }
         }
     }

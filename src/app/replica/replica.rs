@@ -18,11 +18,12 @@ use crate::app::runtime::lifecycle::Lifecycle;
 use crate::app::runtime::store_scans::StoreScans;
 use crate::app::watching::feed::ChangeFeed;
 use crate::domain::{
-    Arrival, ClockError, Cursor, Entry, Key, KeyChange, KeyHash, KeyPage, KeyState, KeyType,
-    KeyedEntry, Life, Merged, NodeId, Part, ReadTarget, ShareId, Timestamp, Value, Version,
+    Arrival, ClockError, Cursor, DATABASES, Entry, Floor, InternalKey, Key, KeyChange, KeyHash,
+    KeyList, KeyPage, KeyState, KeyType, KeyedEntry, Life, Merged, NodeId, Part, ReadTarget,
+    ShareId, Timestamp, Value, Version,
 };
 use crate::ports::{
-    ApplyError, Clock, LogError, LogRecord, OpLog, Origin, Refusal, Replayed, WriteReply,
+    ApplyError, Clock, LogError, LogRecord, OpKind, OpLog, Origin, Refusal, Replayed, WriteReply,
 };
 
 use super::fence::{Fence, Horizon};
@@ -69,7 +70,7 @@ pub struct Replica {
     pub(crate) on_repair: OnceLock<OnRepair>,
     /// Where scans for tombstones run.
     pub(crate) scans: StoreScans,
-    pub(super) freed_keys: AtomicU64,
+    pub(super) expired_keys: AtomicU64,
     /// For clients that watch.
     pub(crate) feed: ChangeFeed,
     entries_synced: AtomicU64,
@@ -98,7 +99,7 @@ impl Replica {
             log_health: LogHealth::default(),
             on_repair: OnceLock::new(),
             scans: StoreScans::default(),
-            freed_keys: AtomicU64::new(0),
+            expired_keys: AtomicU64::new(0),
             feed: ChangeFeed::default(),
             entries_synced: AtomicU64::new(0),
             missed: MissedEntries::default(),
@@ -125,6 +126,7 @@ impl Replica {
             newest = self.newest().await.max(marked);
         }
         self.hlc.resume(newest);
+        self.scans.run(&self.store, Keyspace::sweep).await;
         // Only once, at the end. Until then, tombstones hide what they removed.
         self.drop_tombstones().await;
         Ok(replayed)
@@ -324,7 +326,8 @@ impl Replica {
     ) -> Result<Option<WriteReply>, ApplyError> {
         self.lifecycle.check_serves_peers().map_err(ApplyError::NotReady)?;
         let refused = self.fence.refuses(write.effective_time());
-        let refused = refused.filter(|_| way != ApplyMode::Adopted);
+        let refused =
+            refused.filter(|_| way != ApplyMode::Adopted).or(self.store.flush_over(write));
         if way.origin() == Origin::Client && refused.is_none() {
             // This node stamped it a moment ago, so nobody has it already.
             return Ok(None);
@@ -349,7 +352,7 @@ impl Replica {
     /// Whether an entry of another node belongs to a key that was removed and whose tombstone was dropped.
     pub(crate) fn is_resurrected(&self, key: &Key, theirs: &Entry) -> bool {
         let is_same = |held: &Entry| key.share().is_some() || held.version == theirs.version;
-        let theirs_at = key.share().map_or(theirs.version.timestamp, |share| share.begun);
+        let theirs_at = KeyedEntry::new(key.clone(), theirs.clone()).effective_time();
         self.fence.refuses(theirs_at).is_some()
             && !self.read(key).get(theirs.part()).is_some_and(is_same)
     }
@@ -378,7 +381,9 @@ impl Replica {
         let stamps = writes.iter().map(|write| write.entry.version.timestamp);
         self.hlc.restore(stamps.max().unwrap_or_default());
         // Hooks and the replies to removals look at the key between two of its writes.
-        let is_at_once = way.is_atomic() && self.hooks.is_empty();
+        let is_watched = |write: &KeyedEntry| self.feed.is_on() && Floor::of(write).is_some();
+        let is_at_once =
+            way.is_atomic() && self.hooks.is_empty() && !writes.iter().any(|it| is_watched(it));
         let mut known = vec![None; if replacements.is_empty() { 0 } else { writes.len() }];
         for (number, merged) in
             replacements.into_iter().filter(|_| is_at_once).flat_map(|it| self.store.replace(it))
@@ -393,6 +398,9 @@ impl Replica {
             let [first, ..] = writes else { continue };
             let is_asked = first.entry.is_tombstone() && !way.is_atomic();
             let mut removed = is_asked.then(|| self.removable(&first.key)).flatten();
+            let is_told = is_watched(first) || self.hooks.wants(OpKind::Remove, way.origin());
+            let mut covered =
+                (is_told && first.covers_others()).then(|| self.store.covered_by(first));
             results.extend(known.by_ref().take(writes.len()).flatten());
             if results.is_empty() {
                 self.store.merge_together(writes, &mut results);
@@ -407,7 +415,11 @@ impl Replica {
                                 oldest.map_or(version.timestamp, |it| version.timestamp.min(it)),
                             );
                         }
-                        self.report(write, way.origin(), life_before);
+                        if write.covers_others() {
+                            self.report_covered(write, covered.take(), way.origin());
+                        } else if !write.key.is_internal() {
+                            self.report(write, way.origin(), life_before);
+                        }
                         WriteReply::Applied { previous: removed.take() }
                     }
                     Merged::Unchanged => WriteReply::Applied { previous: None },
@@ -419,6 +431,45 @@ impl Replica {
         if let Some(oldest) = oldest {
             self.fence.note_arrival(oldest, self.hlc.time());
         }
+    }
+
+    /// Tells hooks and watchers of a floor or a flush mark. To them, it is a removal of each element or key that it covers.
+    fn report_covered(&self, write: &KeyedEntry, covered: Option<KeyList>, origin: Origin) {
+        for key in covered.into_iter().flatten() {
+            let removal = KeyedEntry::new(key, Entry::tombstone(write.entry.version));
+            self.hooks.after_write(&removal, origin, || None);
+            if removal.key.is_part() {
+                self.feed.note(&removal.key, || false);
+            }
+        }
+        if write.key.is_internal() {
+            self.feed.reset();
+        }
+        self.feed.wake(&write.key);
+    }
+
+    /// Drops what flushes have covered, for as long as the node runs. A node that `knows_nobody` drops the marks, too.
+    pub(crate) async fn run_sweeps(&self, knows_nobody: impl Fn() -> bool) {
+        loop {
+            self.store.flushed.notified().await;
+            let began = Instant::now();
+            self.scans.run(&self.store, Keyspace::sweep).await;
+            if knows_nobody()
+                && let Err(error) = self.drop_flush_marks().await
+            {
+                tracing::warn!(%error, "flush marks not dropped");
+            }
+            // Flushes of a small database must not keep a core busy with scanning a large one.
+            tokio::time::sleep(began.elapsed()).await;
+        }
+    }
+
+    /// Removes the flush marks, durably. Those of one cluster must not remove the keys of another one.
+    pub(crate) async fn drop_flush_marks(&self) -> Result<(), LogError> {
+        let keys = (0..DATABASES).map(|database| InternalKey::Flush(database).key());
+        let marks: Vec<_> =
+            keys.filter_map(|key| Some((key.clone(), self.store.get(&key)?.version))).collect();
+        if marks.is_empty() { Ok(()) } else { self.expunge(&marks).await }
     }
 
     /// Tells hooks and watchers of an entry that is new here.
@@ -477,11 +528,16 @@ impl Replica {
             key: key.clone(),
             version: *version,
         };
+        if versions.iter().any(|(key, _)| key.is_internal()) {
+            self.scans.run(&self.store, Keyspace::sweep).await;
+        }
         let _change = self.in_flight.begin();
         self.log.append(&versions.iter().map(record).collect::<Vec<_>>()).await?;
         for (key, version) in versions {
             self.store.change(key, &KeyChange::Expunge(*version));
-            self.feed.note(key, || true);
+            if !key.is_internal() {
+                self.feed.note(key, || true);
+            }
         }
         Ok(())
     }
@@ -500,6 +556,7 @@ impl Replica {
         entries: &[FutureEntry],
         error: &ClockError,
     ) -> Result<(), LogError> {
+        self.scans.run(&self.store, Keyspace::sweep).await;
         let _change = self.in_flight.begin();
         let mut records = Vec::new();
         for &FutureEntry { ref key, version, earliest } in entries {
@@ -514,7 +571,8 @@ impl Replica {
             }
             // It enters again like an entry that has just arrived. If it is a part, its key may cover it now.
             records.push(LogRecord::Expunged { key: key.clone(), version });
-            let key = match key.share().filter(|share| share.begun > timestamp) {
+            // A floor is about positions, which stay as they are.
+            let key = match key.share().filter(|it| it.begun > timestamp && !right.is_tombstone()) {
                 None => key,
                 // When a share was begun is a part of its key. If several nodes moved it, each by its own estimate, it
                 // would count more than once. So the others get it from the node that counts in it.

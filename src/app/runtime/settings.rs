@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::domain::{MemoryLimit, QuorumSpec};
+use crate::domain::{Eviction, MemoryLimit, QuorumSpec};
 
 use super::store_scans::StoreScans;
 
@@ -45,6 +45,8 @@ pub struct RequestLimits {
     pub redis_max_value_bytes: usize,
     /// See [`NodeSettings::max_memory`].
     pub max_memory: MemoryLimit,
+    /// See [`NodeSettings::eviction`].
+    pub eviction: Eviction,
 }
 
 impl From<&NodeSettings> for RequestLimits {
@@ -56,6 +58,7 @@ impl From<&NodeSettings> for RequestLimits {
             max_value_bytes: settings.max_value_bytes,
             redis_max_value_bytes: settings.redis_max_value_bytes,
             max_memory: settings.max_memory,
+            eviction: settings.eviction,
         }
     }
 }
@@ -86,16 +89,20 @@ pub struct NodeSettings {
     pub redis_max_value_bytes: usize,
     /// The memory limit for the data. Writes of clients that make the data grow beyond it are refused.
     pub max_memory: MemoryLimit,
+    /// Which keys are evicted when the memory is full, unless a client has set another policy.
+    pub eviction: Eviction,
     /// How far ahead of this node's clock a version may be.
     pub max_clock_drift: Duration,
     /// The maximum size of the hints for one absent member. If it is exceeded, all data is compared with the member.
     pub max_hint_bytes: usize,
     /// How often this node compares its data with another one, on average.
     pub anti_entropy_interval: Duration,
-    /// The minimum time that a tombstone is kept.
+    /// The minimum time that a tombstone is kept, unless memory is short.
     pub tombstone_grace: Duration,
     /// How long a member may be down before the others drop tombstones without waiting for it.
     pub max_absence: Duration,
+    /// The same while tombstones fill the memory.
+    pub min_absence: Duration,
     /// Calls of peers that take longer than this are logged; `None` logs none.
     pub slow_log_threshold: Option<Duration>,
     /// How long the home node may be silent before another member takes its role.
@@ -121,10 +128,12 @@ impl NodeSettings {
             max_value_bytes: 1 << 20,
             redis_max_value_bytes: crate::domain::MAX_VALUE_BYTES,
             max_memory: MemoryLimit::NONE,
+            eviction: Eviction::None,
             max_clock_drift: Duration::from_millis(500),
             max_hint_bytes: 64 << 20,
             anti_entropy_interval: Duration::from_secs(30),
-            tombstone_grace: Duration::from_secs(600),
+            tombstone_grace: Duration::from_secs(60),
+            min_absence: Duration::from_secs(60),
             max_absence: Duration::from_secs(7 * 24 * 3_600),
             slow_log_threshold: Some(Duration::from_millis(250)),
             failover_timeout: Duration::from_secs(1),

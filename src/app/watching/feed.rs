@@ -28,21 +28,32 @@ impl ChangeFeed {
         self.ring.lock().end()
     }
 
-    fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
 
     /// A key or a part of it has changed. The change must be in the store. `affects_members` is only called if
     /// somebody watches (see [`ChangedKey`]).
     pub(crate) fn note(&self, key: &Key, affects_members: impl FnOnce() -> bool) {
-        if self.is_awaited.load(Ordering::SeqCst) {
-            self.on_change.get().into_iter().for_each(|tell| tell(key));
-        }
+        self.wake(key);
         if self.is_on() {
             let affects_members = !key.is_part() && affects_members();
             self.ring.lock().push(ChangedKey { key: key.cell(), affects_members });
             self.changed.notify_waiters();
         }
+    }
+
+    /// The same for clients that wait for the key alone.
+    pub(crate) fn wake(&self, key: &Key) {
+        if self.is_awaited.load(Ordering::SeqCst) {
+            self.on_change.get().into_iter().for_each(|tell| tell(key));
+        }
+    }
+
+    /// Any key may have changed. All who watch begin again.
+    pub(crate) fn reset(&self) {
+        self.ring.lock().reset();
+        self.changed.notify_waiters();
     }
 
     pub(crate) fn set_awaited(&self, is_awaited: bool) {

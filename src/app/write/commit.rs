@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::domain::{HomeRole, Placement, TraceContext};
+use crate::domain::{Entry, HomeRole, KeyedEntry, Placement, TraceContext};
 use crate::ports::{ApplyError, ClientError, CommandResult, Commit, LogError, Origin, WriteReply};
 
 use super::execute::Batch;
@@ -64,10 +64,19 @@ impl WritePath {
 
     /// Asks the hooks that may veto a program. Then checks that this node is still the home node, and may use these timestamps.
     async fn check_batch(&self, batch: &Batch) -> Result<(), Failure> {
-        if let [(job, result, _)] = batch.jobs.as_slice() {
-            self.hooks
-                .before_program(job.vetoers(), &result.for_hooks.reads, &batch.entries)
-                .await?;
+        if let [(job, result, range)] = batch.jobs.as_slice()
+            && !job.vetoers().is_empty()
+        {
+            let mut writes = Vec::new();
+            for write in batch.entries.get(range.clone()).unwrap_or_default() {
+                let removal = |key| KeyedEntry::new(key, Entry::tombstone(write.entry.version));
+                if write.covers_others() {
+                    writes.extend(self.replica.store().covered_by(write).map(removal));
+                } else {
+                    writes.push(write.clone());
+                }
+            }
+            self.hooks.before_program(job.vetoers(), &result.for_hooks.reads, &writes).await?;
         }
         let newest = batch.entries.last().map(|write| write.entry.version.timestamp);
         self.role.view().may_commit(batch.term, newest).then_some(()).ok_or(Failure::Declined)

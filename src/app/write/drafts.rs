@@ -11,7 +11,7 @@ use hashbrown::HashTable;
 use rapidhash::fast::RandomState;
 
 use crate::app::replica::keyspace::{Keyspace, Replacement};
-use crate::domain::{DATABASES, Key, KeyedEntry, Record, Timestamp, split_database};
+use crate::domain::{DATABASES, InternalKey, Key, KeyedEntry, Record, Timestamp, split_database};
 
 #[derive(Default)]
 pub(super) struct Drafts {
@@ -24,6 +24,8 @@ pub(super) struct Drafts {
     /// The last write of each member, by a hash of it.
     last_writes: HashMap<u64, usize, RandomState>,
     hasher: RandomState,
+    /// The databases that were flushed, one bit each.
+    flushed: u32,
     /// The key without a draft that was read last, and its record. A command reads its key several times.
     last_read: Option<(Key, Option<Record>)>,
 }
@@ -65,13 +67,21 @@ impl Drafts {
         if let Some((_, record)) = self.last_read.as_ref().filter(|(last, _)| is_same(last)) {
             return record.clone();
         }
+        let is_flushed = self.is_flushed(split_database(key.as_bytes()).0);
         let hash = (!self.by_key.is_empty()).then(|| self.hasher.hash_one(key.as_bytes()));
         let Some(draft) =
             hash.and_then(|hash| self.by_key.find_mut(hash, |draft| is_same(&draft.key)))
         else {
-            return self.last_read.insert((key.clone(), store.record(key))).1.clone();
+            let record = if is_flushed { None } else { store.record(key) };
+            return self.last_read.insert((key.clone(), record)).1.clone();
         };
-        let next = draft.record.get_or_insert_with(|| Box::new(store.begin_replacement(key)));
+        let next = draft.record.get_or_insert_with(|| {
+            Box::new(if is_flushed {
+                Keyspace::begin_empty(key)
+            } else {
+                store.begin_replacement(key)
+            })
+        });
         let is_needed = draft.pending.first().is_some_and(|first| match needs {
             _ if draft.is_key_pending => true,
             Needs::All => true,
@@ -96,6 +106,9 @@ impl Drafts {
             return Vec::new();
         }
         self.catch_up(written);
+        if self.flushed != 0 {
+            return Vec::new();
+        }
         let finished = self.by_key.into_iter().filter_map(|Draft { record, pending, .. }| {
             let mut next = record.filter(|next| next.is_changed())?;
             next.merge(written, pending.into_iter());
@@ -104,9 +117,21 @@ impl Drafts {
         finished.collect()
     }
 
+    /// Whether the writes that the drafts know of have flushed a database.
+    const fn is_flushed(&self, database: u32) -> bool {
+        self.flushed & 1 << database != 0
+    }
+
     fn catch_up(&mut self, written: &[KeyedEntry]) {
-        for (number, KeyedEntry { key, .. }) in written.iter().enumerate().skip(self.known) {
+        for (number, write @ KeyedEntry { key, .. }) in written.iter().enumerate().skip(self.known)
+        {
             self.last_read = None;
+            if let Some(database) = InternalKey::flushed_by(write) {
+                self.flushed |= 1 << database;
+                self.by_key.retain(|draft| split_database(draft.key.as_bytes()).0 != database);
+                (self.counted, self.growth) = Default::default();
+                continue;
+            }
             let hash_of = |draft: &Draft| self.hasher.hash_one(draft.key.as_bytes());
             let is_same = |draft: &Draft| draft.key.as_bytes() == key.as_bytes();
             let new = || Draft {
@@ -133,28 +158,33 @@ impl Drafts {
         (self.known, self.counted) = (self.known.min(number), self.counted.min(number));
     }
 
-    /// By how many keys the writes make a database grow.
-    pub(super) fn key_growth(
+    /// The number of keys in a database, with these writes.
+    pub(super) fn count_keys(
         &mut self,
         store: &Keyspace,
         written: &[KeyedEntry],
         database: u32,
         now: Timestamp,
-    ) -> i64 {
+    ) -> u64 {
+        self.catch_up(written);
         let new = written.get(self.counted..).unwrap_or_default();
         self.counted = written.len();
         for writes in new.chunk_by(|a, b| a.key.as_bytes() == b.key.as_bytes()) {
             let [KeyedEntry { key, .. }, ..] = writes else { continue };
             let draft = self.record(store, written, key, Needs::Type(&|it| it.count(now)));
             let lives = draft.is_some_and(|it| it.key_type(now).is_some());
-            let was_counted = store.record(key).is_some_and(|it| it.stats().keys > 0);
+            let was_counted = !self.is_flushed(split_database(key.as_bytes()).0)
+                && store.record(key).is_some_and(|it| it.stats().keys > 0);
             let growth = i64::from(lives) - i64::from(was_counted);
             let before = self.growth.0.insert(key.whole(), growth).unwrap_or_default();
             if let Some(sum) = self.growth.1.get_mut(split_database(key.as_bytes()).0 as usize) {
                 *sum += growth - before;
             }
         }
-        self.growth.1.get(database as usize).copied().unwrap_or_default()
+        let before = if self.is_flushed(database) { 0 } else { store.keys_of(database) };
+        before.saturating_add_signed(
+            self.growth.1.get(database as usize).copied().unwrap_or_default(),
+        )
     }
 
     /// The keys that were written to.

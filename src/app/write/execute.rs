@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::app::replica::keyspace::Replacement;
-use crate::domain::{Content, Key, KeyType, KeyedEntry, Timestamp, Value};
+use crate::domain::{Content, Key, KeyType, KeyedEntry, Timestamp, Value, ValueKind};
 use crate::ports::{
     Answer, CallerHooks, ClientError, Command, CommandResult, ExpiryCondition, Packet, Program,
     Refusal, Transaction, Verdict, WriteCondition,
@@ -99,10 +99,18 @@ impl WritePath {
         let max_reply_bytes = if is_only_node { usize::MAX } else { Packet::MAX_BYTES };
 
         let mut data = StoreTransaction::new(self, Some(locks));
+        let is_asked = || jobs.iter().any(|job| matches!(job.request.command, Command::Wait));
+        let is_over_limit = term > 0 && may_run.is_ok() && data.evict(is_asked());
+        // Then the evictions are a batch of their own, unless a command has used half of its time.
+        let has_time = |job: &Arc<Job>| {
+            job.request.deadline.at > Instant::now() + self.live.limits().request_timeout / 2
+        };
+        let limit = if is_over_limit && jobs.iter().all(has_time) { 0 } else { limit };
+        let (evicted, evicted_bytes) = (data.written.len(), data.written_bytes.1);
         let (mut done, mut refused) = (Vec::with_capacity(jobs.len().min(limit)), Vec::new());
         while done.len() < limit
-            && data.written.len() < MAX_BATCH.0
-            && data.written_bytes.1 < MAX_BATCH.1
+            && data.written.len() < evicted + MAX_BATCH.0
+            && data.written_bytes.1 < evicted_bytes + MAX_BATCH.1
         {
             // A command may be vetoed, and the next one must not have seen what it has written.
             let fits = |job: &Arc<Job>| {
@@ -148,16 +156,16 @@ impl WritePath {
         hooks: &Arc<CallerHooks>,
     ) -> Result<CommandResult, Failure> {
         let reading = self.replica.visibility.read().await;
-        let (reply, (_, reads)) = {
+        let (reply, lookups, (_, reads)) = {
             let mut data = StoreTransaction::new(self, None);
             data.hooks = Some(Arc::clone(hooks));
-            (program.run(&mut data), data.end_command())
+            (program.run(&mut data), data.lookups, data.end_command())
         };
         drop(reading);
         if !hooks.vetoers.is_empty() {
             Box::pin(self.hooks.before_program(&hooks.vetoers, &reads, &[])).await?;
         }
-        let mut result = CommandResult { reply: reply.into(), ..CommandResult::unknown() };
+        let mut result = CommandResult { reply: reply.into(), lookups, ..CommandResult::unknown() };
         (result.answer.verdict, result.for_hooks.reads) = (Verdict::Success, reads);
         Ok(result)
     }
@@ -175,6 +183,7 @@ fn run(
         Command::Program(program, hooks) => {
             data.hooks = Some(Arc::clone(hooks));
             result.reply = program.run(data).into();
+            result.lookups = std::mem::take(&mut data.lookups);
             data.check_writes()?;
             if result.reply.len() > max_reply_bytes {
                 return Err(Refusal::TooLong.into());
@@ -219,7 +228,12 @@ fn write(
         return Err(Refusal::ConditionFailed.into());
     }
     if let Content::Live(value) = content {
-        data.set(key, value.clone())?;
+        if key.is_part() && value.kind() == ValueKind::Element {
+            let position = data.free_position(key);
+            data.set(&position, value.clone())?;
+        } else {
+            data.set(key, value.clone())?;
+        }
         (answer.value, answer.expires) = (Some(value.clone()), value.until());
     } else {
         data.remove(key);

@@ -62,15 +62,20 @@ impl KeyLocks {
 impl HeldKeys<'_> {
     /// Locks a key with all its members.
     pub(super) fn lock(&mut self, key: &Key) {
+        self.has_conflict |= !self.try_lock(key);
+    }
+
+    /// The same for a key that the batch can do without. Returns whether it has the key.
+    pub(super) fn try_lock(&mut self, key: &Key) -> bool {
         let place = usize::try_from(self.locks.hasher.hash_one(key.as_bytes()) % LOCKS as u64);
         let lock = place.ok().and_then(|place| self.locks.holders.get(place));
         let Some(lock) = lock.filter(|lock| lock.load(Ordering::Relaxed) != self.holder) else {
-            return;
+            return true;
         };
-        match lock.compare_exchange(0, self.holder, Ordering::Acquire, Ordering::Relaxed) {
-            Ok(_) => self.held.push(lock),
-            Err(_) => self.has_conflict = true,
-        }
+        let is_free =
+            lock.compare_exchange(0, self.holder, Ordering::Acquire, Ordering::Relaxed).is_ok();
+        self.held.extend(is_free.then_some(lock));
+        is_free
     }
 
     /// Returns whether the batch has all keys.

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::app::home::waiting::Waiters;
 use crate::app::hooks::chain::check_policy;
 use crate::app::replica::keyspace::Replacement;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::settings::RequestLimits;
+use crate::domain::data::Unpacked;
 use crate::domain::data::counter::{Increment, NotCounted};
 use crate::domain::{
-    Content, Cursor, Entry, Found, Key, KeyHash, KeyPage, KeyType, KeyedEntry, MemoryLimit, OpKind,
-    Record, ShareId, Timestamp, Value, split_database,
+    Content, Cursor, DATABASES, Entry, Eviction, Found, InternalKey, Key, KeyHash, KeyPage,
+    KeyType, KeyedEntry, OpKind, Record, ShareId, Timestamp, Value, Version, split_database,
 };
-use crate::ports::{CallerHooks, ClientError, Listing, Refusal, Transaction};
+use crate::ports::{CallerHooks, ClientError, Listing, Lookups, Refusal, Transaction};
 
 use super::drafts::{Drafts, Needs};
 use super::key_locks::HeldKeys;
@@ -37,7 +37,7 @@ const LONG_KEY: (usize, usize) = (1_024, 32);
 /// Reads and writes of commands that happen at one moment.
 pub(super) struct StoreTransaction<'a, 'l> {
     pub(super) replica: &'a Replica,
-    waiters: &'a Waiters,
+    path: &'a WritePath,
     limits: RequestLimits,
     pub(super) now: Timestamp,
     /// `None` if it only reads.
@@ -49,6 +49,9 @@ pub(super) struct StoreTransaction<'a, 'l> {
     begun: usize,
     /// The memory that it will take, and the length of its keys and values.
     pub(super) written_bytes: (u64, u64),
+    /// Whether the home node runs it, and whether it has flushed a database. Either may make room for what it writes.
+    is_home: bool,
+    has_flushed: bool,
     pub(super) messages: Vec<Bytes>,
     /// What can be undone, the innermost part last.
     pub(super) parts: Vec<Savepoint>,
@@ -58,6 +61,7 @@ pub(super) struct StoreTransaction<'a, 'l> {
     pub(super) hooks: Option<Arc<CallerHooks>>,
     /// The keys that it has read and whether each existed, if hooks want to know.
     reads: BTreeMap<Key, bool>,
+    pub(super) lookups: Lookups,
     /// The first refusal of a write that it was not told of yet.
     veto: Option<ClientError>,
 }
@@ -66,9 +70,11 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
     pub(super) fn new(path: &'a WritePath, locks: Option<&'a mut HeldKeys<'l>>) -> Self {
         Self {
             replica: &path.replica,
-            waiters: &path.state.waiters,
+            path,
             limits: path.live.limits(),
             now: path.replica.hlc.now(),
+            is_home: false,
+            has_flushed: false,
             locks,
             written: Vec::new(),
             drafts: Drafts::default(),
@@ -79,8 +85,48 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
             lacks_versions: false,
             hooks: None,
             reads: BTreeMap::new(),
+            lookups: Lookups::default(),
             veto: None,
         }
+    }
+
+    /// Evicts keys if the live data takes too much memory. The home node calls this before the first command. After a failure, it
+    /// only tries again if it is `asked`. Returns whether it should evict more before anything is written.
+    pub(super) fn evict(&mut self, is_asked: bool) -> bool {
+        self.is_home = true;
+        let (guard, store) = (&self.path.memory, self.replica.store());
+        let policy = guard.eviction();
+        // A full disk would refuse the count, and with it the removals of clients.
+        if policy == Eviction::None || self.replica.is_full() {
+            return false;
+        }
+        let memory = guard.shared();
+        let excess = memory.excess();
+        if excess == 0 {
+            guard.evictor.note_done();
+        }
+        // The lock of the count keeps other threads from evicting for the same excess.
+        if excess == 0
+            || (guard.evictor.is_stuck() && !is_asked)
+            || !self.try_lock(&InternalKey::Evicted.key())
+        {
+            return false;
+        }
+        let rules = &self.path.hooks.own().policy;
+        let count = guard.evictor.choose(store, (policy, self.now), excess, |key| {
+            let goes = rules.refusal(OpKind::Remove, key, None).is_none()
+                && self.try_lock(key)
+                && self.key_type(key).is_some();
+            if goes {
+                self.write(key.clone(), Content::Tombstone);
+            }
+            goes
+        });
+        if count > 0 {
+            self.increment(&InternalKey::Evicted.key(), count.into()).ok();
+        }
+        self.end_command();
+        count > 0 && memory.has_reached(100)
     }
 
     /// Ends a command. The next one sees what it has written. Returns the range of its entries, and the keys that it has read and
@@ -106,6 +152,10 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
         if let Some(locks) = &mut self.locks {
             locks.lock(key);
         }
+    }
+
+    fn try_lock(&mut self, key: &Key) -> bool {
+        self.locks.as_mut().is_some_and(|locks| locks.try_lock(key))
     }
 
     fn lock_all(&mut self) -> bool {
@@ -210,22 +260,50 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
         if is_right { Ok(()) } else { Err(Refusal::WrongType) }
     }
 
-    fn used_memory(&self) -> u64 {
-        self.replica.store().stats().memory_bytes.saturating_add(self.written_bytes.0)
+    /// Fails unless something `fits` beside so many bytes of live data.
+    fn check_memory(&self, fits: impl Fn(u64) -> bool) -> Result<(), ClientError> {
+        let Some(max_memory) = self.limits.max_memory.as_bytes() else { return Ok(()) };
+        let fits = || {
+            let occupied = self.path.memory.occupied(self.is_home).filter(|_| !self.has_flushed);
+            fits(occupied.map_or(0, |live| live.saturating_add(self.written_bytes.0)))
+        };
+        if fits() {
+            return Ok(());
+        }
+        // Keys may have expired a moment ago.
+        self.replica.count_expired();
+        if fits() {
+            return Ok(());
+        }
+        self.path.memory.note_refusal();
+        Err(ClientError::MemoryFull { max_memory })
     }
 
     fn check_growth(&self, key: &Key, content: &Content) -> Result<(), ClientError> {
         self.check_length()?;
         let limit = self.limits.max_memory;
-        if limit == MemoryLimit::NONE {
-            return Ok(());
-        }
-        let used = self.used_memory();
-        let checked = limit.check_growth(used, key, None, content).or_else(|_| {
-            // It may replace something longer.
-            limit.check_growth(used, key, self.replica.read(key).own.as_ref(), content)
-        });
-        checked.map_err(|full| ClientError::MemoryFull { max_memory: full.limit_bytes })
+        self.check_memory(|used| {
+            limit.check_growth(used, key, None, content).is_ok()
+                // It may replace something longer.
+                || limit.check_growth(used, key, self.replica.read(key).own.as_ref(), content).is_ok()
+                // Eviction must be turned on when the memory is full.
+                || key.is_internal()
+        })
+    }
+
+    /// The name under which this process writes floors in this term.
+    fn floor_writer(&mut self) -> Option<ShareId> {
+        let begun = self.replica.hlc.counter_epoch(self.now);
+        self.lacks_versions |= begun.is_none();
+        Some(ShareId { node: self.replica.hlc.node(), begun: begun? })
+    }
+
+    /// Where an element is written that a client has given a position. If a floor covers that, the home node could raise the floor
+    /// before it has seen the element. So it goes right behind.
+    pub(super) fn free_position(&mut self, member: &Key) -> Key {
+        let is_covered = self.draft_of(member).is_some_and(|it| it.floor_over(member).is_some());
+        let behind = member.member().filter(|_| is_covered).map(|name| [name, &[0]].concat());
+        behind.and_then(|name| member.with_member(name).ok()).unwrap_or_else(|| member.clone())
     }
 }
 
@@ -264,6 +342,19 @@ impl Transaction for StoreTransaction<'_, '_> {
         self.draft(key, Needs::All)
     }
 
+    fn note_read(&mut self, found: Option<&Record>) {
+        let Some(record) = found else { return self.lookups.misses += 1 };
+        self.lookups.hits += 1;
+        self.path.memory.note_read(record, self.now, || self.path.role.view().is_me);
+    }
+
+    fn next_version(&mut self) -> Version {
+        // A floor only covers pushes after its writer has begun.
+        self.floor_writer();
+        let next = self.now.max(self.replica.hlc.last().plus_nanos(1));
+        Version::new(next, self.replica.hlc.node())
+    }
+
     fn get(&mut self, cell: &Key) -> Option<Found> {
         self.draft_of(cell)?.found(cell.member(), self.now)
     }
@@ -277,7 +368,7 @@ impl Transaction for StoreTransaction<'_, '_> {
     }
 
     fn waiting_for(&self, key: &Key) -> usize {
-        self.waiters.waiting_for(key)
+        self.path.state.waiters.waiting_for(key)
     }
 
     fn horizon(&self) -> Timestamp {
@@ -287,9 +378,7 @@ impl Transaction for StoreTransaction<'_, '_> {
     fn count_keys(&mut self, database: u32) -> u64 {
         self.lock_all();
         self.replica.count_expired();
-        let growth =
-            self.drafts.key_growth(self.replica.store(), &self.written, database, self.now);
-        self.replica.store().keys_of(database).saturating_add_signed(growth)
+        self.drafts.count_keys(self.replica.store(), &self.written, database, self.now)
     }
 
     fn longest_value(&self) -> usize {
@@ -304,12 +393,12 @@ impl Transaction for StoreTransaction<'_, '_> {
         self.replica.store().random_place(database, random)
     }
 
-    fn list(&mut self, database: Option<u32>, listing: &Listing) -> KeyPage {
+    fn list(&mut self, database: u32, listing: &Listing) -> KeyPage {
         if !self.lock_all() {
             return KeyPage::default();
         }
         let Listing { prefix, from, limit } = listing;
-        let mut page = self.replica.store().list(database, *from, prefix, *limit, self.now);
+        let mut page = self.replica.store().list(Some(database), *from, prefix, *limit, self.now);
         if self.written.is_empty() {
             return page;
         }
@@ -319,7 +408,7 @@ impl Transaction for StoreTransaction<'_, '_> {
             let is_on_page = place >= *from && page.next.is_none_or(|next| place < next);
             is_on_page
                 && key.as_bytes().starts_with(prefix)
-                && database.is_none_or(|only| split_database(key.as_bytes()).0 == only)
+                && split_database(key.as_bytes()).0 == database
         });
         page.keys.extend(written);
         page.keys.sort_by_cached_key(|key| (KeyHash::of(key), key.clone()));
@@ -351,6 +440,46 @@ impl Transaction for StoreTransaction<'_, '_> {
             Ok(()) => self.write(cell.clone(), Content::Tombstone),
             Err(too_long) => self.veto = Some(too_long.into()),
         }
+    }
+
+    fn remove_elements(
+        &mut self,
+        key: &Key,
+        positions: &[Unpacked<'_>],
+    ) -> Result<(), ClientError> {
+        if positions.is_empty() {
+            return Ok(());
+        }
+        let (record, writer) = (self.record(key), self.floor_writer());
+        let floor = record.zip(writer).and_then(|(record, writer)| {
+            let list = record.collection(KeyType::List, self.now)?;
+            record.floor(writer).raised(&list, positions, self.replica.hlc.last())
+        });
+        self.note_write(OpKind::Remove, key, None);
+        for position in positions.iter().filter(|it| floor.is_none_or(|floor| !floor.includes(it)))
+        {
+            self.check_length()?;
+            key.with_member(position).into_iter().for_each(|it| self.write(it, Content::Tombstone));
+        }
+        if let Some(floor) = floor {
+            self.write(key.with_share(floor.writer), Content::Floor(floor.through));
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self, database: Option<u32>) {
+        if !self.lock_all() {
+            return;
+        }
+        let has_rules = self.hooks.as_ref().is_some_and(|hooks| !hooks.policy.rules.is_empty());
+        for database in database.map_or(0..DATABASES, |only| only..only + 1) {
+            self.write(InternalKey::Flush(database).key(), Content::Tombstone);
+            if let Some(mark) = self.written.last().filter(|_| has_rules) {
+                let covered = self.replica.store().covered_by(mark);
+                covered.for_each(|key| self.note_write(OpKind::Remove, &key, None));
+            }
+        }
+        self.has_flushed = true;
     }
 
     fn increment(&mut self, cell: &Key, by: i64) -> Result<i64, ClientError> {
@@ -390,10 +519,6 @@ impl Transaction for StoreTransaction<'_, '_> {
     }
 
     fn check_room(&self) -> Result<(), ClientError> {
-        let used = self.used_memory();
-        match self.limits.max_memory.as_bytes() {
-            Some(max_memory) if used >= max_memory => Err(ClientError::MemoryFull { max_memory }),
-            _ => Ok(()),
-        }
+        self.check_memory(|used| Some(used) < self.limits.max_memory.as_bytes())
     }
 }

@@ -21,6 +21,7 @@ use crate::app::home::role::Role;
 use crate::app::home::waiting::Waiters;
 use crate::app::hooks::chain::HookChain;
 use crate::app::membership::members::Members;
+use crate::app::memory::memory_guard::MemoryGuard;
 use crate::app::read::read::Reader;
 use crate::app::repair::anti_entropy::AntiEntropy;
 use crate::app::repair::hinted_handoff::HintedHandoff;
@@ -52,6 +53,7 @@ pub(crate) struct WritePath {
     pub(crate) metadata: Arc<dyn MetadataStore>,
     pub(crate) hooks: Arc<HookChain>,
     pub(crate) live: Arc<LiveSettings>,
+    pub(crate) memory: Arc<MemoryGuard>,
     pub(crate) tasks: Tasks,
     pub(crate) peer_timeout: Duration,
     pub(crate) mail: Mail,

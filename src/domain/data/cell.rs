@@ -5,10 +5,10 @@
 //! 1. flags
 //! 2. the name of the member with its length, if it is given as bytes
 //! 3. the timestamp, as its difference from that of a base version, which many cells share
-//! 4. the name, if it is a position in a list: its difference from the timestamp
-//! 5. the node, 8 bytes, unless it is that of the base
+//! 4. the node, 8 bytes, unless it is that of the base
+//! 5. the name, if it is the position of a push by that node: the difference of its time from the timestamp
 //! 6. in a share: how long before the timestamp it was begun. Then its node, 8 bytes, unless that has written it
-//! 7. when it expires, 8 bytes, if it does
+//! 7. when it expires, or how far a floor reaches, 8 bytes, if it does
 //! 8. the value: a number, or bytes. They have their length before them only if another cell follows
 //!
 //! So an element of a list takes about 5 bytes beside its value. This form is only for memory, and may change at any time.
@@ -22,7 +22,7 @@ use crate::domain::value::{FREED_FORM, content_hash};
 use crate::domain::varint::{self, Reader};
 use crate::domain::{Entry, KeyHash, NodeId, Score, ShareId, Timestamp, Value, ValueKind, Version};
 
-use super::list::{number_of, position};
+use super::list::{number_of, pushed_position};
 use super::work;
 
 /// The lowest flags are the [kind](ValueKind) of the value, or this.
@@ -56,6 +56,8 @@ pub enum Unpacked<'a> {
     Held(&'a [u8]),
     /// They were computed.
     Word([u8; 8]),
+    /// The position of a push, which was computed.
+    Position([u8; 16]),
 }
 
 impl Deref for Unpacked<'_> {
@@ -66,6 +68,7 @@ impl Deref for Unpacked<'_> {
         match self {
             Self::Held(bytes) => bytes,
             Self::Word(word) => word,
+            Self::Position(position) => position,
         }
     }
 }
@@ -122,7 +125,7 @@ impl<'a> Cell<'a> {
     #[inline]
     pub(in crate::domain) fn of(entry: &'a Entry, share: Option<ShareId>) -> Self {
         let cell = Self { version: entry.version, share, ..Self::BLANK };
-        let Some(value) = entry.value() else { return cell };
+        let Some(value) = entry.value() else { return Self { until: entry.stated_time(), ..cell } };
         let bytes = Unpacked::Held(value.as_bytes());
         Self { form: value.form(), until: value.until(), bytes, ..cell }
     }
@@ -130,7 +133,7 @@ impl<'a> Cell<'a> {
     /// The entry, with a copy of the value.
     pub(super) fn to_entry(self) -> Entry {
         if self.is_tombstone() {
-            return Entry::tombstone(self.version);
+            return Entry::removal(self.version, self.until);
         }
         Entry::live(self.version, self.to_value())
     }
@@ -175,7 +178,8 @@ impl<'a> Cell<'a> {
     /// See [`KeyedEntry::effective_time`](crate::domain::KeyedEntry::effective_time).
     #[inline]
     pub(super) fn effective_time(&self) -> Timestamp {
-        self.share.map_or(self.version.timestamp, |share| share.begun)
+        let share = self.share.filter(|_| !self.is_tombstone());
+        share.map_or(self.version.timestamp, |share| share.begun)
     }
 
     /// See [`Fingerprint`](crate::domain::Fingerprint). `key` is the hash of its key, or of its part.
@@ -220,7 +224,8 @@ impl<'a> Cell<'a> {
         out: &mut Vec<u8>,
     ) {
         let Version { timestamp, node } = self.version;
-        let place = name.filter(|name| name.len() == 8).map(number_of);
+        let is_pushed = |name: &&[u8]| name.get(8..) == Some(&node.as_u64().to_be_bytes());
+        let place = name.filter(is_pushed).map(number_of);
         let offset = place
             .map(|place| place.wrapping_abs().wrapping_sub(timestamp.as_nanos().cast_signed()));
         let offset = offset.filter(|offset| offset.unsigned_abs() < SMALL);
@@ -247,11 +252,11 @@ impl<'a> Cell<'a> {
             varint::push_bytes(out, name);
         }
         varint::push_signed(out, timestamp.nanos_from(base.timestamp));
-        if let Some(offset) = offset {
-            varint::push_signed(out, offset);
-        }
         if node != base.node {
             out.extend_from_slice(&node.as_u64().to_le_bytes());
+        }
+        if let Some(offset) = offset {
+            varint::push_signed(out, offset);
         }
         if let Some(share) = self.share {
             varint::push_signed(out, timestamp.nanos_from(share.begun));
@@ -279,8 +284,8 @@ impl<'a> Cell<'a> {
             NAME_BYTES => Some(Unpacked::Held(reader.bytes())),
             NAME_NONE => None,
             _ => {
-                let timestamp = moved(base.timestamp, reader.signed());
-                Some(read_position(flags, timestamp, &mut reader))
+                let version = read_own_version(flags, base, &mut reader);
+                Some(read_position(flags, version, &mut reader))
             }
         }
     }
@@ -292,11 +297,10 @@ impl<'a> Cell<'a> {
         let flags = reader.number();
         let has = |flag: u64| flags & flag != 0;
         let mut name = (flags & NAME == NAME_BYTES).then(|| Unpacked::Held(reader.bytes()));
-        let timestamp = moved(base.timestamp, reader.signed());
+        let version @ Version { timestamp, node } = read_own_version(flags, base, reader);
         if flags & NAME >= NAME_RIGHT {
-            name = Some(read_position(flags, timestamp, reader));
+            name = Some(read_position(flags, version, reader));
         }
-        let node = if has(HAS_NODE) { NodeId::new(reader.word()) } else { base.node };
         let share = has(IS_SHARE).then(|| {
             let begun = moved(timestamp, reader.signed().wrapping_neg());
             let node = if has(HAS_SHARE_NODE) { NodeId::new(reader.word()) } else { node };
@@ -310,7 +314,7 @@ impl<'a> Cell<'a> {
             _ if has(IS_FOLLOWED) => Unpacked::Held(reader.bytes()),
             _ => Unpacked::Held(reader.rest()),
         };
-        (name, Self { version: Version::new(timestamp, node), share, form, until, bytes })
+        (name, Self { version, share, form, until, bytes })
     }
 }
 
@@ -328,10 +332,19 @@ pub(super) fn read_version(reader: &mut Reader<'_>) -> Version {
 }
 
 #[inline]
-fn read_position<'a>(flags: u64, timestamp: Timestamp, reader: &mut Reader<'_>) -> Unpacked<'a> {
-    let distance = moved(timestamp, reader.signed()).as_nanos().cast_signed();
-    let is_left = flags & NAME == NAME_LEFT;
-    Unpacked::Word(position(if is_left { distance.wrapping_neg() } else { distance }))
+fn read_own_version(flags: u64, base: Version, reader: &mut Reader<'_>) -> Version {
+    let timestamp = moved(base.timestamp, reader.signed());
+    Version::new(
+        timestamp,
+        if flags & HAS_NODE == 0 { base.node } else { NodeId::new(reader.word()) },
+    )
+}
+
+#[inline]
+fn read_position<'a>(flags: u64, version: Version, reader: &mut Reader<'_>) -> Unpacked<'a> {
+    let distance = moved(version.timestamp, reader.signed()).as_nanos().cast_signed();
+    let number = if flags & NAME == NAME_LEFT { distance.wrapping_neg() } else { distance };
+    Unpacked::Position(pushed_position(number, version.node))
 }
 
 const fn moved(time: Timestamp, by_ns: i64) -> Timestamp {
@@ -360,7 +373,8 @@ mod tests {
         ]);
         values.extend([Value::element(b"e").expiring(at(7)), Value::lifetime(Some(at(u64::MAX)))]);
         values.extend([Value::sum(1).freed(), Value::new("v").lost()]);
-        let positions = [0, 1, -1, 1_000, -1_000, i64::MAX, i64::MIN].map(position);
+        let positions = [0, 1, -1, 1_000, -1_000, i64::MAX, i64::MIN]
+            .map(|it| pushed_position(it, NodeId::new(1)));
         let names = positions.iter().map(|name| &name[..]).chain([&b""[..], b"member"]);
         let names: Vec<_> = names.map(Some).chain([None]).collect();
         let versions = [(0, 1), (999, 2), (1 << 63, 1), (u64::MAX, u64::MAX)];
@@ -368,7 +382,9 @@ mod tests {
         let shares = versions.map(|it| Some(ShareId { node: it.node, begun: it.timestamp }));
         for version in versions {
             let live = values.iter().map(|value| Entry::live(version, value.clone()));
-            for entry in live.chain([Entry::tombstone(version)]) {
+            for entry in
+                live.chain([Entry::tombstone(version), Entry::removal(version, Some(at(5)))])
+            {
                 for (name, share) in names
                     .iter()
                     .flat_map(|name| [None, shares[1], shares[3]].map(|share| (*name, share)))

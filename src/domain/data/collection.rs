@@ -130,7 +130,7 @@ impl Collection {
             (self.landmarks.as_ref().filter(|_| cursor > 0)?, cursor.to_be_bytes());
         match landmarks.items(landmarks.rank(Some(&cursor))..usize::MAX).next()?.name()? {
             Unpacked::Held(name) => name.strip_prefix(&cursor),
-            Unpacked::Word(word) => (word == cursor).then_some(&[]),
+            Unpacked::Word(_) | Unpacked::Position(_) => None,
         }
     }
 }

@@ -98,7 +98,7 @@ pub(super) fn value<'a>(first: &Cell<'a>, others: impl Iterator<Item = Cell<'a>>
     match (total(first, others), first.bytes) {
         (Some((total, _)), _) => total.to_string().into_bytes().into(),
         (None, Unpacked::Held(bytes)) => bytes.into(),
-        (None, Unpacked::Word(word)) => word.to_vec().into(),
+        (None, computed) => computed.to_vec().into(),
     }
 }
 

@@ -1,12 +1,12 @@
 //! Lists: collections whose members are positions.
 //!
-//! A position is a number of 8 bytes. An element that is added at the right end gets the present time, and at the left end the
-//! negative of it. So elements that are added on both sides of a network partition get different positions, and all of them stay.
-//! Between two elements there is always room for a longer position.
+//! The position of a pushed element is a number of 8 bytes and the id of the node. At the right end, the number is the time of the
+//! push, and at the left end the negative of it. So elements that are added on both sides of a network partition get different
+//! positions, and all of them stay. Between two elements there is always room for another position.
 
 use std::ops::Range;
 
-use crate::domain::Timestamp;
+use crate::domain::{NodeId, Version};
 
 use super::collection::{Collection, Element};
 
@@ -44,32 +44,33 @@ pub fn element_at(list: &Collection, index: i64) -> Option<Element<'_>> {
     list.at(if index < 0 { list.len().checked_sub(distance)? } else { distance })
 }
 
-/// The positions for elements that are pushed now, one after the other. They only run out if somebody has written one of the last
+/// The positions for elements that are pushed one after the other, from the `next` version of this node on. They only run out if somebody has written one of the last
 /// possible positions over HTTP.
 pub fn free_positions(
     list: &Collection,
     end: End,
-    now: Timestamp,
-) -> impl Iterator<Item = [u8; 8]> + use<> {
+    next: Version,
+) -> impl Iterator<Item = [u8; 16]> + use<> {
     let outer = end.first(list.elements()).next().map(|outer| number_of(&outer.name()));
-    let now = now.as_nanos().cast_signed();
+    let now = next.timestamp.as_nanos().cast_signed();
     let (step, first) = match end {
         End::Right => (1, outer.map_or(Some(now), |outer| Some(now.max(outer.checked_add(1)?)))),
         End::Left => {
             (-1, outer.map_or(Some(-now), |outer| Some((-now).min(outer.checked_sub(1)?))))
         }
     };
-    std::iter::successors(first, move |number: &i64| number.checked_add(step)).map(position)
+    std::iter::successors(first, move |number: &i64| number.checked_add(step))
+        .map(move |number| pushed_position(number, next.node))
 }
 
 /// The position for an element that is inserted now, so that it gets this rank.
-pub fn position_at(list: &Collection, rank: usize, now: Timestamp) -> Option<Vec<u8>> {
+pub fn position_at(list: &Collection, rank: usize, next: Version) -> Option<Vec<u8>> {
     let end = match (rank.checked_sub(1).and_then(|before| list.at(before)), list.at(rank)) {
         (Some(before), Some(after)) => return Some(between(&before.name(), &after.name())),
         (None, _) => End::Left,
         (_, None) => End::Right,
     };
-    free_positions(list, end, now).next().map(Vec::from)
+    free_positions(list, end, next).next().map(Vec::from)
 }
 
 /// The elements with this value and their ranks, among the first `max_len` from an end.
@@ -86,6 +87,13 @@ pub fn find<'a>(
 /// The bytes are in the order of the numbers.
 pub(super) const fn position(number: i64) -> [u8; 8] {
     (number.cast_unsigned() ^ SIGN).to_be_bytes()
+}
+
+/// The position of a push by this node.
+#[inline]
+pub(super) fn pushed_position(number: i64, node: NodeId) -> [u8; 16] {
+    (u128::from(u64::from_be_bytes(position(number))) << 64 | u128::from(node.as_u64()))
+        .to_be_bytes()
 }
 
 /// The number in the first 8 bytes of a position. A position [`between`] others can be longer, or shorter.
@@ -165,12 +173,12 @@ mod tests {
 
     #[test]
     fn there_is_always_room_between_two_positions() {
-        let (first, last) = (position(7).to_vec(), position(8).to_vec());
+        let [first, last] = [7, 8].map(|it| pushed_position(it, NodeId::new(!0 << 9)).to_vec());
         for goes_left in [true, false] {
             let (mut before, mut after) = (first.clone(), last.clone());
             for _ in 0..100_000 {
                 let middle = between(&before, &after);
-                assert!(middle.len() < 16);
+                assert!(middle.len() < 32);
                 assert!(before < middle && middle < after, "{before:?} {middle:?} {after:?}");
                 if goes_left { after = middle } else { before = middle }
             }

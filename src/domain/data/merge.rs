@@ -6,6 +6,7 @@
 //! 1. The larger [entry](Entry) of a register replaces the smaller one.
 //! 2. An own entry *covers* the lifetime and all parts whose effective time is not later. So a write or a removal of the key
 //!    replaces everything that the key held. The entry of a member covers the shares of that member in the same way.
+//!    So does a [floor](Floor) for the elements in its range, and the flush mark of a database for all entries in it.
 //!
 //! This is commutative, associative and idempotent. Stores, transactions and quorum reads all merge through this file.
 
@@ -18,6 +19,7 @@ use crate::domain::{
 use super::block::{Item, Name};
 use super::cell::Cell;
 use super::expiry::Life;
+use super::floor::Floor;
 use super::parts::{Held, Ledger, Parts, Tier, flip};
 use super::record::{Record, State};
 use super::stats::StoreStats;
@@ -110,6 +112,8 @@ pub struct Editor<'a> {
     pub(super) state: &'a mut State,
     pub(super) ledger: &'a mut Ledger,
     pub(super) is_changed: bool,
+    /// The latest timestamp of a value that has entered.
+    pub(super) written: Option<Timestamp>,
 }
 
 /// Rule 1. `None` if the entry that arrives replaces the one that is held.
@@ -140,7 +144,11 @@ impl Editor<'_> {
             && (entry.part() == Part::Lifetime
                 || statement.is_some_and(is_replaced) && !entry.is_freed());
         let merged = self.join(key, entry);
-        if extends && matches!(merged, Merged::Applied { .. }) {
+        let is_applied = matches!(merged, Merged::Applied { .. });
+        if is_applied && !entry.is_tombstone() {
+            self.written = self.written.max(Some(entry.version.timestamp));
+        }
+        if extends && is_applied {
             // Without a clock, only an earlier life is known to be over.
             self.lose(Timestamp::ZERO);
         }
@@ -210,6 +218,7 @@ impl Editor<'_> {
         let (mut held, mut covered) = (None, Vec::new());
         let mut covering = self.state.own.as_ref().map(|own| own.version);
         if let Some(parts) = &self.state.parts {
+            covering = covering.max(parts.floor_over(name, cell.share));
             for tier in Tier::ALL {
                 for other in parts[tier].get(name).iter().flat_map(Item::cells) {
                     if other.share == cell.share {
@@ -229,6 +238,11 @@ impl Editor<'_> {
         refusal(held.as_ref().map(|(_, entry)| entry), entry).map_or(Ok(()), Err)?;
         if let Some(by) = covering.filter(|by| covers(*by, cell.effective_time())) {
             return Err(Merged::Superseded { by });
+        }
+        if let Some(floor) = Floor::of_cell(&cell).filter(|_| name.is_none()) {
+            for held in self.parts().covered_by(floor, cell.version.timestamp) {
+                self.set_held(&held, None);
+            }
         }
         for (tier, share, entry) in &covered {
             self.set_part(name, Some((*tier, &Cell::of(entry, *share))), None);
@@ -260,6 +274,19 @@ impl Editor<'_> {
             }
         }
         Ok(old.map(|(_, old)| old.version))
+    }
+
+    /// Drops all that a flush mark with this version covers.
+    pub fn flush(&mut self, mark: Version) {
+        for part in [Part::Own, Part::Lifetime] {
+            if self.state.head(part).as_ref().is_some_and(|it| covers(mark, it.version.timestamp)) {
+                self.set_head(part, None);
+            }
+        }
+        self.cover_parts(mark);
+        self.restate();
+        // Newer parts may have been freed because of an expiry that is covered now.
+        self.lose(Timestamp::ZERO);
     }
 
     /// Drops the parts that an own entry covers. The cost depends only on those that stay, which are rarely any.
@@ -294,7 +321,14 @@ impl Editor<'_> {
                 }
                 self.lose(after)
             }
-            KeyChange::Expunge(version) => self.expunge(key, version).is_some(),
+            KeyChange::Expunge(version) => {
+                let is_taken = self.expunge(key, version).is_some();
+                // It may have said that the key has expired, while the key lives on the other members.
+                if is_taken && !key.is_part() {
+                    self.lose(Timestamp::ZERO);
+                }
+                is_taken
+            }
             KeyChange::Restamp(version, timestamp) => {
                 let wrong = self.expunge(key, version);
                 wrong.map(|wrong| self.join(key, &wrong.restamped(timestamp))).is_some()

@@ -116,6 +116,14 @@ impl Parts {
         trees + (size_of::<Self>() + size_of::<Indexes>()) as u64
     }
 
+    /// About how much memory the landmarks of members take that are not live.
+    pub(super) fn dead_index_bytes(&self) -> u64 {
+        let all: usize = self.tiers.iter().map(Tree::len).sum();
+        let bytes = self.indexes.as_ref().map_or(0, |it| it.landmarks.totals().memory_bytes);
+        let dead = (all - self[Tier::Live].len()) as u64;
+        bytes.saturating_mul(dead).checked_div(all as u64).unwrap_or(0)
+    }
+
     /// The entry or a share of a member.
     pub(super) fn find(&self, name: Name<'_>, share: Option<ShareId>) -> Option<(Tier, Cell<'_>)> {
         Tier::ALL.into_iter().find_map(|tier| Some((tier, self[tier].get(name)?.cell(share)?)))

@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
 use triomphe::{Arc, ThinArc};
 
@@ -14,14 +15,16 @@ use crate::domain::memory::{QUEUED_BYTES, record_bytes, shared_bytes};
 use crate::domain::shared_bytes::joined;
 use crate::domain::varint::{self, Reader};
 use crate::domain::{
-    Entry, Found, Key, KeyHash, KeyState, KeyType, KeyedEntry, Part, ReadTarget, Timestamp, Value,
+    Entry, Found, Key, KeyHash, KeyState, KeyType, KeyedEntry, NodeId, Part, ReadTarget, ShareId,
+    Timestamp, Usage, Value, Version,
 };
 
 use super::block::{Block, Item, MAX_BYTES, Name};
-use super::cell::{Cell, Unpacked, read_version, write_version};
+use super::cell::{Cell, Unpacked};
 use super::collection::{Collection, key_type_of};
 use super::counter;
 use super::expiry::{KEPT_NS, Life};
+use super::floor::Floor;
 use super::merge::{Editor, Effect, Forgettable};
 use super::parts::{Ledger, Parts, Tier};
 use super::stats::StoreStats;
@@ -43,7 +46,25 @@ const HAS_EXPIRED: u8 = 0x80;
 
 /// All that a node holds of one key. A clone is a snapshot, and costs O(1).
 #[derive(Clone)]
-pub struct Record(ThinArc<Option<Box<State>>, u8>);
+pub struct Record(ThinArc<Head, u8>);
+
+/// The first two fields are the [`Usage`]. They are in each variant, because only so all of this fits into 16 bytes.
+enum Head {
+    /// With the node of the base version of the own entry and the lifetime.
+    Packed(AtomicU32, AtomicU8, NodeId),
+    /// The state is only missing during an edit.
+    Large(AtomicU32, AtomicU8, Option<Box<State>>),
+}
+
+impl Head {
+    const fn packed(node: NodeId) -> Self {
+        Self::Packed(AtomicU32::new(0), AtomicU8::new(0), node)
+    }
+
+    const fn large(state: Option<Box<State>>) -> Self {
+        Self::Large(AtomicU32::new(0), AtomicU8::new(0), state)
+    }
+}
 
 /// A record that is not packed.
 #[derive(Clone, Default)]
@@ -61,16 +82,16 @@ pub(super) struct State {
 impl Record {
     /// An empty record for the key with these bytes.
     pub fn new(key: &[u8]) -> Self {
-        Self::holding(key, None)
+        Self::holding(key, Head::packed(NodeId::new(0)))
     }
 
-    fn holding(key: &[u8], state: Option<Box<State>>) -> Self {
+    fn holding(key: &[u8], head: Head) -> Self {
         if let Ok(len @ ..0x80) = u8::try_from(key.len()) {
-            return Self(joined(state, &[&[0, len], key]));
+            return Self(joined(head, &[&[0, len], key]));
         }
         let mut bytes = vec![0];
         varint::push_bytes(&mut bytes, key);
-        Self(ThinArc::from_header_and_slice(state, &bytes))
+        Self(ThinArc::from_header_and_slice(head, &bytes))
     }
 
     /// The bytes of its key.
@@ -96,7 +117,27 @@ impl Record {
 
     #[inline]
     fn state(&self) -> Option<&State> {
-        self.0.header.header.as_deref()
+        if let Head::Large(.., state) = &self.0.header.header { state.as_deref() } else { None }
+    }
+
+    /// When it was last read or written on this node, and how often. Clones share this until one of them is changed.
+    #[inline]
+    pub fn usage(&self) -> Usage {
+        let (Head::Packed(tick, uses, _) | Head::Large(tick, uses, _)) = &self.0.header.header;
+        Usage { tick: tick.load(Ordering::Relaxed), uses: uses.load(Ordering::Relaxed) }
+    }
+
+    /// A client has read it.
+    #[inline]
+    pub fn note_use(&self, now: Timestamp) {
+        self.set_usage(self.usage().after_use(now));
+    }
+
+    #[inline]
+    fn set_usage(&self, usage: Usage) {
+        let (Head::Packed(tick, uses, _) | Head::Large(tick, uses, _)) = &self.0.header.header;
+        tick.store(usage.tick, Ordering::Relaxed);
+        uses.store(usage.uses, Ordering::Relaxed);
     }
 
     #[inline]
@@ -121,12 +162,13 @@ impl Record {
 
     #[inline]
     fn head_cell(&self, number: usize) -> Option<Cell<'_>> {
-        if let Some(state) = self.state() {
+        let Head::Packed(.., node) = self.0.header.header else {
+            let state = self.state()?;
             let entry = if number == OWN { &state.own } else { &state.lifetime };
             return entry.as_ref().map(|entry| Cell::of(entry, None));
-        }
+        };
         let mut reader = Reader(self.section(number)?);
-        let base = read_version(&mut reader);
+        let base = Version::new(Timestamp::from_nanos(reader.word()), node);
         Some(Cell::read(&mut reader, base).1)
     }
 
@@ -180,22 +222,27 @@ impl Record {
         change: impl FnOnce(&mut Editor<'_>) -> T,
     ) -> (T, Effect) {
         let mut effect = Effect::default();
-        let memory_bytes = self.memory_bytes();
+        let (memory, usage) = (self.memory(), self.usage());
         let mut boxed = self.take_state();
         let mut state = match &mut boxed {
             Some(state) => std::mem::take(&mut **state),
             None => self.unpack(),
         };
         let key_bytes = self.key().len();
-        effect.before = state.stats(key_bytes, memory_bytes);
+        effect.before = state.stats(key_bytes).with_memory(memory);
         let due_before = state.due();
-        let mut editor =
-            Editor { key, state: &mut state, ledger: &mut effect.ledger, is_changed: false };
+        let mut editor = Editor {
+            key,
+            state: &mut state,
+            ledger: &mut effect.ledger,
+            is_changed: false,
+            written: None,
+        };
         let result = change(&mut editor);
-        let is_changed = editor.is_changed;
+        let Editor { is_changed, written, .. } = editor;
         state.parts.take_if(|parts| parts.is_empty());
         effect.due = state.due().filter(|due| due_before.is_none_or(|before| *due < before));
-        effect.after = state.stats(key_bytes, 0);
+        effect.after = state.stats(key_bytes);
         match (state.fits(key_bytes, boxed.is_some()), boxed) {
             (_, None) if !is_changed => {}
             (true, _) => *self = state.pack(self.key()),
@@ -204,17 +251,20 @@ impl Record {
                 self.put_state(state, boxed);
             }
         }
-        effect.after.memory_bytes += self.memory_bytes();
+        self.set_usage(written.map_or(usage, |at| usage.after_use(at)));
+        effect.after = effect.after.with_memory(self.memory());
         (result, effect)
     }
 
     /// The state of a record that is not packed. Afterwards, nobody shares this record.
     fn take_state(&mut self) -> Option<Box<State>> {
         self.state()?;
-        let taken =
-            self.0.with_arc_mut(|it| Arc::get_mut(it).and_then(|it| it.header_mut().take()));
+        let taken = self.0.with_arc_mut(|it| match Arc::get_mut(it)?.header_mut() {
+            Head::Large(.., state) => state.take(),
+            Head::Packed(..) => None,
+        });
         taken.or_else(|| {
-            let copy = self.0.header.header.clone();
+            let copy = self.state().cloned().map(Box::new);
             *self = Self::new(self.key());
             copy
         })
@@ -223,11 +273,13 @@ impl Record {
     /// `boxed` is what [`take_state`](Self::take_state) has returned.
     fn put_state(&mut self, state: State, boxed: Option<Box<State>>) {
         let Some(mut boxed) = boxed else {
-            *self = Self::holding(self.key(), Some(Box::new(state)));
+            *self = Self::holding(self.key(), Head::large(Some(Box::new(state))));
             return;
         };
         *boxed = state;
-        self.0.with_arc_mut(|it| Arc::get_mut(it).map(|it| *it.header_mut() = Some(boxed)));
+        self.0.with_arc_mut(|it| {
+            Arc::get_mut(it).map(|it| *it.header_mut() = Head::large(Some(boxed)))
+        });
     }
 
     /// The memory that it takes in a store, in bytes.
@@ -240,9 +292,15 @@ impl Record {
             + state.parts.as_ref().map_or(0, |it| it.memory_bytes())
     }
 
+    /// Its memory, and how much of that its index takes for members that are gone.
+    fn memory(&self) -> (u64, u64) {
+        let parts = self.state().and_then(|state| state.parts.as_deref());
+        (self.memory_bytes(), parts.map_or(0, Parts::dead_index_bytes))
+    }
+
     /// What it adds to the counts of a node.
     pub fn stats(&self) -> StoreStats {
-        self.unpacked().stats(self.key().len(), self.memory_bytes())
+        self.unpacked().stats(self.key().len()).with_memory(self.memory())
     }
 
     /// When it has to be [ended](super::KeyChange::End) or [freed](super::KeyChange::Free) next.
@@ -427,6 +485,49 @@ impl Record {
         heads.into_iter().fold(parts, Option::max).unwrap_or_default()
     }
 
+    /// This snapshot without what a flush mark with this version covers. `None` if it covers nothing.
+    pub fn flushed(&self, mark: Version) -> Option<Self> {
+        self.predates(mark.timestamp).then(|| {
+            let mut rest = self.clone();
+            rest.edit(KeyHash::of_bytes(self.key()), |editor| editor.flush(mark));
+            rest
+        })
+    }
+
+    /// Whether an entry may have this effective time, or an earlier one.
+    pub fn predates(&self, time: Timestamp) -> bool {
+        let mut heads = [OWN, LIFETIME].into_iter().filter_map(|number| self.head_cell(number));
+        heads.any(|cell| cell.version.timestamp <= time)
+            || self.parts().is_some_and(|parts| parts.times().oldest <= time)
+    }
+
+    /// The floor of a writer. If there is none, it covers nothing.
+    pub fn floor(&self, writer: ShareId) -> Floor {
+        let cell = self.item(Tier::Removed, None).and_then(|floors| floors.cell(Some(writer)));
+        Floor { writer, through: cell.and_then(|cell| cell.until).unwrap_or_default() }
+    }
+
+    /// The elements with a value that a floor covers if it is written at this time.
+    pub fn elements_below(&self, floor: Floor, written: Timestamp) -> Vec<Key> {
+        let (key, parts) = (Key::of_record(self), self.parts().unwrap_or_default());
+        let covered = parts.covered_by(floor, written).into_iter();
+        let live = covered.filter(|held| held.tier == Tier::Live);
+        live.map(|held| key.part(held.name.as_deref(), None)).collect()
+    }
+
+    /// The version of the newest floor that covers the position of this member, if any does.
+    pub fn floor_over(&self, member: &Key) -> Option<Version> {
+        self.item(Tier::Removed, None)?;
+        self.parts()?.floor_over(member.member(), member.share())
+    }
+
+    /// The version of the newest removal that replaces or covers older entries of this key or part.
+    pub fn removal_of(&self, key: &Key) -> Option<Version> {
+        let member = key.member().and_then(|name| self.item(Tier::Removed, Some(name))?.cell(None));
+        let tombstones = self.head_cell(OWN).into_iter().chain(member).filter(Cell::is_tombstone);
+        tombstones.map(|cell| cell.version).chain(self.floor_over(key)).max()
+    }
+
     /// A number that changes with the value and the members that live now. It is 0 if nothing does.
     pub fn checksum(&self, now: Timestamp) -> u64 {
         let (life, own) = self.live_own(now);
@@ -464,6 +565,9 @@ impl Record {
             }
             bytes
         };
+        // Another node may still have elements that they cover.
+        let has_members = key.member().is_some() || matches!(target, ReadTarget::Members { .. });
+        self.item(Tier::Removed, None).filter(|_| has_members).map(&mut add);
         let ReadTarget::Members { after, limit, .. } = target else {
             for item in Tier::ALL.into_iter().filter_map(|tier| self.item(tier, key.member())) {
                 add(item);
@@ -561,12 +665,12 @@ impl State {
         Some(!self.has_expired && life.after.is_none_or(|after| own.version.timestamp >= after))
     }
 
-    fn stats(&self, key_bytes: usize, memory_bytes: u64) -> StoreStats {
+    /// Without the memory of the record.
+    fn stats(&self, key_bytes: usize) -> StoreStats {
         let own_lives = self.own_lives(self.life());
         let mut stats = StoreStats {
             keys: u64::from(own_lives == Some(true)),
             tombstones: u64::from(self.own.is_some() && own_lives.is_none()),
-            memory_bytes,
             ..StoreStats::default()
         };
         for entry in self.own.iter().chain(&self.lifetime) {
@@ -581,6 +685,10 @@ impl State {
             let totals = parts[tier].totals();
             let has_value = matches!(tier, Tier::Live | Tier::Ended);
             *(if has_value { &mut stats.parts } else { &mut stats.tombstones }) += totals.cells;
+            if tier != Tier::Live {
+                let block = parts[tier].as_block();
+                stats.garbage_bytes += block.map_or(totals.memory_bytes, |it| it.len() as u64);
+            }
             stats.payload_bytes +=
                 totals.payload_bytes + totals.cells * Key::part_bytes(key_bytes) as u64;
         }
@@ -625,6 +733,7 @@ impl State {
 
     fn pack(&self, key: &[u8]) -> Record {
         let heads = [&self.own, &self.lifetime];
+        let node = heads.into_iter().flatten().next().map_or(NodeId::new(0), |it| it.version.node);
         let blocks = self
             .parts
             .as_ref()
@@ -643,8 +752,9 @@ impl State {
         for (number, entry) in heads.into_iter().enumerate() {
             let Some(entry) = entry else { continue };
             let start = out.len();
-            write_version(entry.version, &mut out);
-            Cell::of(entry, None).write(None, entry.version, false, &mut out);
+            let timestamp = entry.version.timestamp;
+            out.extend_from_slice(&timestamp.as_nanos().to_le_bytes());
+            Cell::of(entry, None).write(None, Version::new(timestamp, node), false, &mut out);
             if present >> number != 1 {
                 let end = out.len();
                 varint::push(&mut out, (end - start) as u64);
@@ -658,7 +768,7 @@ impl State {
             }
             out.extend_from_slice(block);
         }
-        Record(ThinArc::from_header_and_slice(None, &out))
+        Record(ThinArc::from_header_and_slice(Head::packed(node), &out))
     }
 }
 

@@ -15,18 +15,32 @@ pub struct StoreStats {
     pub payload_bytes: u64,
     /// Bytes that the records take in memory.
     pub memory_bytes: u64,
+    /// The part of them that tombstones and expired keys take, about.
+    pub garbage_bytes: u64,
 }
 
 impl StoreStats {
+    /// Completes the numbers of one record, which takes so much memory, and has so much more garbage.
+    pub(super) fn with_memory(mut self, (bytes, garbage_bytes): (u64, u64)) -> Self {
+        self.memory_bytes += bytes;
+        self.garbage_bytes += garbage_bytes;
+        if self.keys == 0 {
+            self.garbage_bytes = self.memory_bytes;
+        }
+        self
+    }
+
     /// The numbers, in the order of the fields.
-    pub const fn to_array(self) -> [u64; 6] {
-        let Self { keys, tombstones, parts, expiring, payload_bytes, memory_bytes } = self;
-        [keys, tombstones, parts, expiring, payload_bytes, memory_bytes]
+    pub const fn to_array(self) -> [u64; 7] {
+        let Self { keys, tombstones, parts, expiring, payload_bytes, memory_bytes, garbage_bytes } =
+            self;
+        [keys, tombstones, parts, expiring, payload_bytes, memory_bytes, garbage_bytes]
     }
 
     /// The reverse of [`to_array`](Self::to_array).
-    pub const fn from_array(numbers: [u64; 6]) -> Self {
-        let [keys, tombstones, parts, expiring, payload_bytes, memory_bytes] = numbers;
-        Self { keys, tombstones, parts, expiring, payload_bytes, memory_bytes }
+    pub const fn from_array(numbers: [u64; 7]) -> Self {
+        let [keys, tombstones, parts, expiring, payload_bytes, memory_bytes, garbage_bytes] =
+            numbers;
+        Self { keys, tombstones, parts, expiring, payload_bytes, memory_bytes, garbage_bytes }
     }
 }

@@ -229,6 +229,18 @@ impl Tree {
         }
     }
 
+    /// Shows the cells with names in a range to `visit`. It may leave out those whose timestamp is not after `time`.
+    pub(super) fn visit_newer(
+        &self,
+        names: &Range<[u8; 8]>,
+        time: Timestamp,
+        visit: &mut dyn FnMut(&[u8], Cell<'_>),
+    ) {
+        if let Some(root) = &self.root {
+            root.visit_newer(names, time, visit);
+        }
+    }
+
     /// Shows the cells to `visit` that are in subtrees whose times `may_match`, and narrows these times.
     ///
     /// `visit` returns whether the cell is a match. Matches and subtrees that are narrowed use up the budget. Then the search
@@ -338,6 +350,34 @@ impl Subtree {
             (self.len, self.node) = (Block::new(&bytes).len(), Node::Leaf(bytes[..].into()));
         }
         None
+    }
+
+    fn visit_newer(
+        &self,
+        names: &Range<[u8; 8]>,
+        time: Timestamp,
+        visit: &mut dyn FnMut(&[u8], Cell<'_>),
+    ) {
+        if self.times.newest <= time {
+            return;
+        }
+        let (start, end) = (Some(&names.start[..]), Some(&names.end[..]));
+        match &self.node {
+            Node::Branch(branch) => {
+                let children = branch.children.get(branch.child_for(start)..=branch.child_for(end));
+                children.into_iter().flatten().for_each(|it| it.visit_newer(names, time, visit));
+            }
+            Node::Leaf(bytes) => {
+                let block = Block::new(bytes);
+                let (Ok(first) | Err(first)) = block.search(start);
+                for (name, cell, _) in (first..block.len()).map(|index| block.item(index).first()) {
+                    let Some(name) = name.as_deref().filter(|name| Some(*name) < end) else {
+                        break;
+                    };
+                    visit(name, cell);
+                }
+            }
+        }
     }
 
     /// How much of its room a node uses, in quarters, rounded up.

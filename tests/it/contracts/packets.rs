@@ -10,8 +10,8 @@ use lally::domain::{
 };
 use lally::ports::{
     Ack, Answer, Call, ClientError, Command, CommandResult, Commit, Exception, ExpiryCondition,
-    HookReport, Lane, LineMessage, Message, Packet, Peer, Refusal, Relay, Request, Response,
-    Verdict, WaitTimes, WriteCondition, WriteReply,
+    HookReport, Lane, LineMessage, Lookups, Message, Packet, Peer, Refusal, Relay, Request,
+    Response, Verdict, WaitTimes, WriteCondition, WriteReply,
 };
 
 use super::networks::{BLUE, Loopback, Network, Switch, eventually, key, keyed};
@@ -85,7 +85,12 @@ fn responses() -> Vec<Response> {
         ClientError::NotReady("why".into()),
     ]);
     let others = [
-        Response::Done(CommandResult { answer, reply: "reply".into(), for_hooks }),
+        Response::Done(CommandResult {
+            answer,
+            reply: "reply".into(),
+            for_hooks,
+            lookups: Lookups { hits: 2, misses: 3 },
+        }),
         Response::Done(CommandResult::vetoed("hook", "reason".into())),
         Response::Declined,
         Response::Confirmed(vec![(ME, Position { life: 4, number: 5 })]),
@@ -141,6 +146,7 @@ pub fn every_packet() -> Vec<Packet> {
     let (entries, traces) = (vec![write, keyed("gone", 3, None)], vec![(1, trace().unwrap())]);
     let others = [
         Message::MoreTime(Duration::from_millis(3)),
+        Message::Read(vec![lally::domain::Key::new("read").unwrap()]),
         Message::Commit(Arc::new(Commit { number: 1, term: 3, entries, is_awaited: true, traces })),
         Message::Sent(1),
         Message::Ack(Ack {

@@ -271,6 +271,7 @@ pub fn statement(cluster: &str, sender: Member) -> Announcement {
         version: "0.1.0-test".to_owned(),
         called: "node-1:1".to_owned(),
         is_complete: true,
+        max_memory: 1 << 30,
     }
 }
 

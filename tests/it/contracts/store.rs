@@ -330,6 +330,7 @@ fn assert_holds(store: &Keyspace, model: &Model) {
         }
         stats.keys += record.stats().keys;
         stats.memory_bytes += record.stats().memory_bytes;
+        stats.garbage_bytes += record.stats().garbage_bytes;
         assert_reads(store, whole, state);
     }
     assert_eq!((store.stats(), store.keys_of(0)), (stats, stats.keys));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
-use lally::domain::Value;
+use lally::domain::{Liveness, Value};
 use lally::ports::{ExpiryCondition, RequestOptions};
 
 use super::forgetting::{forgotten, three};
@@ -69,4 +69,27 @@ async fn a_key_lives_as_long_as_it_should_although_the_clock_was_ahead() {
         let left = Duration::from_nanos(until("short").unwrap().nanos_after(node.clock.right()));
         assert!(left < HOUR && left > HOUR / 2, "{left:?}");
     }
+}
+
+/// The others have forgotten the lifetime that made it persistent, and a freed value has the fingerprint of the value.
+#[tokio::test(start_paused = true)]
+async fn a_member_that_was_given_up_gets_back_a_key_that_was_made_persistent() {
+    let network = MemoryNetwork::new();
+    let (disks, [one, two, three]) = three(&network).await;
+    for key in ["k", "removed"] {
+        one.add(key, "v", "all").await.unwrap();
+    }
+    expire(&one, "k", Some(Duration::from_secs(5)), "all").await;
+    network.cut_off(&disks[2].addr);
+    for node in [&one, &two] {
+        node.believe(&three, Liveness::Down);
+    }
+    expire(&one, "k", None, "2").await;
+    one.remove("removed", "2").await.unwrap();
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    forgotten(&[&one, &two]).await;
+    assert!(three.store.get(&named("k")).unwrap().is_freed());
+    network.heal();
+    eventually("the value is back", || three.own("k").as_deref() == Some("v")).await;
+    equal(&[&one, &two, &three]).await;
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
-use lally::domain::{Entry, KeyedEntry, Liveness, MemberState};
+use lally::domain::{Entry, KeyedEntry, Liveness, MemberState, NodeId, Version};
 use lally::ports::{Origin, Verdict, WriteReply};
 
 use super::nodes::{Disk, Running, equal, eventually, named, three_on};
@@ -144,7 +144,7 @@ async fn a_member_restored_from_a_copy_of_before_a_removal_brings_no_removed_key
     assert_eq!((one.own("k"), two.own("k")), (None, None));
 }
 
-/// What it had overwritten while cut off is gone with the rest, but not what the others hold.
+/// What it had overwritten while cut off is gone with the rest, but not what the others hold. Its removals apply.
 #[tokio::test(start_paused = true)]
 async fn the_older_version_that_the_others_hold_survives_a_restart_of_a_member_that_returned() {
     let network = MemoryNetwork::new();
@@ -172,10 +172,7 @@ async fn the_older_version_that_the_others_hold_survives_a_restart_of_a_member_t
     for ghosts in [2, 0] {
         let back = disks[2].start(&network, &[]).await;
         let theirs = || ["changed", "removed"].map(|key| back.own(key));
-        eventually("it has what they have", || {
-            theirs().iter().all(|value| value.as_deref() == Some("theirs"))
-        })
-        .await;
+        eventually("it has what they have", || theirs() == [Some("theirs".into()), None]).await;
         back.ready().await;
         equal(&[&one, &two, &back]).await;
         assert_eq!(back.quarantine.kept().len(), ghosts);
@@ -222,4 +219,34 @@ async fn a_write_that_only_an_absent_member_has_survives_although_the_others_are
     eventually("all have what the third wrote alone", is_there).await;
     assert!(three.quarantine.kept().is_empty());
     forgotten(&[&one, &two, &three]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_that_only_a_given_up_member_has_still_applies_unless_the_key_was_written_since()
+{
+    let network = MemoryNetwork::new();
+    let (disks, [one, two, three]) = three(&network).await;
+    for key in ["removed", "written again", "other"] {
+        one.add(key, "old", "all").await.unwrap();
+    }
+    let removals = ["removed", "written again"].map(|key| {
+        let version = Version::new(three.node.now().plus_nanos(1_000), NodeId::new(3));
+        KeyedEntry::new(named(key), Entry::tombstone(version))
+    });
+    // As if its own client had made them, right before it died.
+    three.node.replica_api().apply(removals.into(), Origin::Client.into()).await;
+    for node in [&one, &two] {
+        node.believe(&three, Liveness::Down);
+    }
+    three.crash(&network);
+    tokio::time::sleep(GRACE).await;
+    one.add("written again", "new", "2").await.unwrap();
+    one.remove("other", "2").await.unwrap();
+    tokio::time::sleep(MAX_ABSENCE).await;
+    forgotten(&[&one, &two]).await;
+    assert_eq!(one.own("removed").as_deref(), Some("old"));
+    let back = disks[2].start(&network, &[]).await;
+    eventually("the removal has spread", || two.own("removed").is_none()).await;
+    forgotten(&[&one, &two, &back]).await;
+    assert_eq!(["removed", "written again"].map(|key| back.own(key)), [None, Some("new".into())]);
 }

@@ -4,6 +4,7 @@
 //!
 //! `LALLY_TEST_MODEL=40000 cargo test --release --test it -- model` runs more seeds of each mix.
 
+mod floors;
 mod home_role;
 mod node;
 mod rules;

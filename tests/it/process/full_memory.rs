@@ -21,6 +21,8 @@ fn metric(client: &mut Client, name: &str) -> Option<u64> {
 #[test]
 fn a_full_memory_refuses_growth_and_serves_everything_else() {
     const LIMIT: u64 = 1 << 20;
+    // What each value takes, as the allocator rounds it.
+    const TAKEN: u64 = 20_480 + 200;
     let mut node = Setup::new().args(["--max-memory", "1MiB"]).start_ready();
     let mut client = node.client();
     let value = "x".repeat(20_000);
@@ -35,10 +37,10 @@ fn a_full_memory_refuses_growth_and_serves_everything_else() {
             true
         })
         .unwrap();
-    assert_eq!(written, LIMIT / (20_000 + 400));
+    assert_eq!(written, LIMIT / TAKEN);
     assert_eq!(metric(&mut client, "lally_memory_limit_bytes"), Some(LIMIT));
     let used = metric(&mut client, "lally_memory_bytes").unwrap();
-    assert!(used <= LIMIT && used + 20_400 > LIMIT, "{used}");
+    assert!(used <= LIMIT && used + TAKEN > LIMIT, "{used}");
     for refused in ["one more", "k0"] {
         client.add(refused, &"x".repeat(50_000)).failed(507, "memory_full");
     }

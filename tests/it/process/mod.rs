@@ -25,6 +25,7 @@ mod backup;
 mod bench;
 mod binary;
 mod campaigns;
+mod churn;
 pub(super) mod client;
 mod closed;
 mod cluster;

@@ -11,7 +11,9 @@ use lally::adapters::resp::RedisPrograms;
 use lally::adapters::swim::{Swim, SwimOptions};
 use lally::app::Keyspace;
 use lally::app::{Identity, Node, NodeParts, NodeSettings, StoreScans};
-use lally::domain::{LocalData, NodeId, Phase, QuorumSpec, Start, Timestamp};
+use lally::domain::{
+    Eviction, LocalData, MemoryLimit, NodeId, Phase, QuorumSpec, Start, Timestamp,
+};
 use lally::ports::{ClientApi, Clock, PeerTransport};
 use tokio_util::sync::CancellationToken;
 
@@ -40,6 +42,18 @@ pub struct Cluster {
     forgetfulness: Forgetfulness,
     /// Of reads and writes, and their timeout.
     defaults: (QuorumSpec, Duration),
+    pub memory: Memory,
+    max_memory: MemoryLimit,
+}
+
+/// How much memory the nodes have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Memory {
+    Ample,
+    /// Too little for the cache. Keys that expire are evicted.
+    Evicting,
+    /// Enough for the live data, but not for the tombstones of a minute.
+    Short,
 }
 
 /// How soon removals are forgotten.
@@ -186,17 +200,25 @@ impl Cluster {
             max_hint_bytes,
             forgetfulness: Forgetfulness::draw(world),
             defaults: (QuorumSpec::ONE, REQUEST_TIMEOUT),
+            memory: Memory::Ample,
+            max_memory: MemoryLimit::NONE,
         })
     }
 
-    /// A cluster with the default settings, except for its quorums.
-    pub fn for_redis(world: &Arc<World>, quorum: QuorumSpec) -> Arc<Self> {
+    /// A cluster with the default settings, except for its quorums and its memory.
+    pub fn for_redis(world: &Arc<World>, quorum: QuorumSpec, memory: Memory) -> Arc<Self> {
         let usual = NodeSettings::new("", "", "");
         let mut cluster = Arc::into_inner(Self::new(world)).unwrap();
         cluster.max_hint_bytes = usual.max_hint_bytes;
         cluster.forgetfulness =
             Forgetfulness { grace: usual.tombstone_grace, max_absence: usual.max_absence };
         cluster.defaults = (quorum, usual.request_timeout);
+        cluster.memory = memory;
+        cluster.max_memory = match memory {
+            Memory::Ample => MemoryLimit::NONE,
+            Memory::Evicting => MemoryLimit::bytes(world.pick(150_000..250_000)),
+            Memory::Short => MemoryLimit::bytes(world.pick(80_000..160_000)),
+        };
         Arc::new(cluster)
     }
 
@@ -300,6 +322,13 @@ impl Cluster {
             max_hint_bytes: self.max_hint_bytes,
             tombstone_grace: self.forgetfulness.grace,
             max_absence: self.forgetfulness.max_absence,
+            min_absence: Duration::from_secs(5),
+            max_memory: self.max_memory,
+            eviction: if self.memory == Memory::Evicting {
+                Eviction::VolatileLru
+            } else {
+                Eviction::None
+            },
             random_seed: self.world.pick(0..u64::MAX),
             scans: StoreScans::InPlace,
             ..NodeSettings::new("lally", &Network::addr(site), "none:1")

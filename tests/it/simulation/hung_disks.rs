@@ -8,7 +8,7 @@ use lally::domain::{Key, QuorumSpec};
 use lally::ports::RequestOptions;
 use tokio::time::sleep;
 
-use super::cluster::{Cluster, Running};
+use super::cluster::{Cluster, Memory, Running};
 use super::redis_clients::Connection;
 use super::runner::settle;
 use super::world::{TAIL, World};
@@ -17,7 +17,7 @@ const HANGS: Duration = Duration::from_secs(6);
 
 /// The home node comes first.
 async fn three() -> (Arc<Cluster>, Vec<Arc<Running>>) {
-    let cluster = Cluster::for_redis(&World::new(1, TAIL), QuorumSpec::ONE);
+    let cluster = Cluster::for_redis(&World::new(1, TAIL), QuorumSpec::ONE, Memory::Ample);
     for _ in 0..3 {
         cluster.start(cluster.add_site()).await;
         settle(&cluster, Duration::from_secs(60)).await.unwrap();

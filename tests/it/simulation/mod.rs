@@ -3,6 +3,7 @@
 //! What is simulated and what is checked: `docs/simulation.md`.
 
 mod checks;
+mod churn;
 mod cluster;
 mod collections;
 mod disk;

@@ -1,19 +1,20 @@
 //! Whether Redis clients can tell a cluster from one server: the faults, and the tests. The clients are in
-//! `redis_clients.rs`, and what they must not see is in `redis_checks.rs`.
+//! `redis_clients.rs`, and what they must not see is in `redis_checks.rs`. `churn.rs` has more of both.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
-use lally::domain::QuorumSpec;
+use futures_util::future::{join_all, join3};
+use lally::domain::{Content, InternalKey, QuorumSpec};
 use tokio::time::{Instant, sleep};
 
-use super::cluster::Cluster;
+use super::churn::Churn;
+use super::cluster::{Cluster, Memory};
 use super::network::Noise;
 use super::redis_checks::{History, Promises};
-use super::redis_clients::Client;
+use super::redis_clients::{Client, Connection};
 use super::runner::settle;
 use super::tests::number;
 use super::world::{Detail, Site, TAIL, World};
@@ -21,6 +22,19 @@ use crate::results;
 
 const FAULTY: Duration = Duration::from_secs(14);
 const SETTLED_WITHIN: Duration = Duration::from_secs(60);
+
+/// With short memory, a member is away after the first faults. Then there are more faults until this time.
+const FAULTY_WITH_ABSENCE: Duration = Duration::from_secs(55);
+
+/// What a run counts, so that a campaign shows what it has covered.
+const COUNTED: [&str; 6] = [
+    "requests that were answered",
+    "writes of floors",
+    "flush marks",
+    "evicted keys",
+    "writes that waited for memory, at nodes that ran until the end",
+    "members that were given up",
+];
 
 /// What goes wrong in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,43 +123,122 @@ impl Weather {
             sleep(world.millis(400..1_000)).await;
         }
     }
+
+    /// Keeps a member away for a long time. Returns whether the others have dropped tombstones without it.
+    async fn keep_away(self, cluster: &Arc<Cluster>, history: &History) -> bool {
+        let (world, is_storm) = (&cluster.world, self == Self::Storm);
+        let nodes = cluster.running().into_iter().filter(|node| is_storm || !node.is_home());
+        let site = world.one_of(&nodes.map(|node| node.site).collect::<Vec<_>>()).unwrap();
+        let others: Vec<_> = cluster.sites().into_iter().filter(|it| *it != site).collect();
+        let ways: Vec<_> = others.iter().flat_map(|it| [(site, *it), (*it, site)]).collect();
+        let (began, lasts) = (world.wall(0), world.millis(15_000..35_000));
+        world.note("is away", site, site, Detail::Text(format!("for {lasts:?}")));
+        if is_storm && world.chance(500) {
+            cluster.network.cut(&ways);
+            sleep(lasts).await;
+            cluster.network.mend(&ways);
+        } else {
+            history.note_stop(site, world.now());
+            cluster.crash(site);
+            sleep(lasts).await;
+        }
+        let given_up = others.iter().any(|it| cluster.places()[it].disk.kept().horizon > began);
+        cluster.start(site).await;
+        while !is_storm && cluster.running().iter().any(|it| it.client.readiness().is_err()) {
+            sleep(Duration::from_millis(20)).await;
+        }
+        sleep(world.millis(if is_storm { 0..2_000 } else { 3_000..4_000 })).await;
+        given_up
+    }
 }
 
-/// The number of commands that were answered, or what was wrong.
-type Outcome = Result<usize, (Vec<String>, String)>;
+/// Flushes all databases while a member is down, and writes a key. Only that one may be left.
+async fn flush_all(cluster: &Arc<Cluster>) -> Result<(), String> {
+    let nodes = cluster.running();
+    let down = nodes.iter().find(|node| !node.is_home()).unwrap().site;
+    let up = nodes.iter().rfind(|node| node.site != down).unwrap();
+    cluster.crash(down);
+    let mut connection = Connection::open(cluster, up);
+    for command in [&["FLUSHALL"][..], &["SET", "later", "1"]] {
+        // A suspicion from the time of the faults may make another member count as down for a moment.
+        if connection.call(&[command]).await.is_err() {
+            sleep(Duration::from_secs(10)).await;
+            connection.call(&[command]).await?;
+        }
+    }
+    settle(cluster, SETTLED_WITHIN).await?;
+    for (database, expected) in [("0", &["later"][..]), ("1", &[]), ("2", &[]), ("3", &[])] {
+        let keys = connection.call(&[&["SELECT", database], &["KEYS", "*"]]).await?;
+        if keys != expected {
+            return Err(format!("after FLUSHALL, database {database} has {keys:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// The numbers of [`COUNTED`], or what was wrong.
+type Outcome = Result<[u64; COUNTED.len()], (Vec<String>, String)>;
 
 async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
     let all = [Weather::RestartsAndJoins, Weather::CutLinks, Weather::HungDisks, Weather::Storm];
     let weather = all[usize::try_from(seed / 2 % 5).unwrap().min(3)];
     let quorum = if seed.is_multiple_of(2) { QuorumSpec::ONE } else { QuorumSpec::Majority };
-    let (cluster, history) = (Cluster::for_redis(world, quorum), History::default());
+    let memory =
+        [Memory::Ample, Memory::Evicting, Memory::Short][usize::try_from(seed % 3).unwrap()];
+    let (cluster, history) = (Cluster::for_redis(world, quorum, memory), History::default());
+    let churn = Churn::new(memory == Memory::Evicting);
     let failed = |why| (vec![why], world.tail());
     for _ in 0..if world.chance(500) { 3 } else { 5 } {
         cluster.start(cluster.add_site()).await;
         settle(&cluster, SETTLED_WITHIN).await.map_err(failed)?;
     }
 
-    let end = Instant::now() + FAULTY;
+    let began = Instant::now();
+    let end = began + if memory == Memory::Short { FAULTY_WITH_ABSENCE } else { FAULTY };
     let clients = join_all((0..7).map(|number| Client::new(&cluster, &history, number).run(end)));
+    let churning =
+        join_all((1..5).map(|it| churn.run(Client::new(&cluster, &history, 0), it, end)));
     let faults = async {
         sleep(Duration::from_secs(1)).await;
+        while Instant::now() < began + FAULTY {
+            weather.blow(&cluster, &history).await;
+        }
+        let given_up = memory == Memory::Short && weather.keep_away(&cluster, &history).await;
         while Instant::now() < end {
             weather.blow(&cluster, &history).await;
         }
+        given_up
     };
-    join(clients, faults).await;
+    let (_, _, given_up) = join3(clients, churning, faults).await;
     cluster.heal().await;
     sleep(Duration::from_secs(3)).await;
     settle(&cluster, SETTLED_WITHIN).await.map_err(failed)?;
 
+    let settled = world.now();
+    churn.look_at_the_end(&mut Client::new(&cluster, &history, 0)).await;
     let mut wrong = Client::new(&cluster, &history, 9).look_at_the_end().await;
     let homes = cluster.running().iter().filter(|node| node.is_home()).count();
     wrong.extend((homes != 1).then(|| format!("home nodes: {homes} in the end")));
     wrong.extend(history.check(weather.promises(quorum)));
-    if wrong.is_empty() {
-        return Ok(history.answered());
+    wrong.extend(churn.check(weather.promises(quorum), settled, given_up));
+    let stats: Vec<_> = cluster.running().iter().map(|node| node.client.stats()).collect();
+    wrong.extend(flush_all(&cluster).await.err());
+    if !wrong.is_empty() {
+        return Err((
+            wrong,
+            format!("{}\n{weather:?}, quorums {quorum}, {memory:?}", world.tail()),
+        ));
     }
-    Err((wrong, format!("{}\n{weather:?}, quorums {quorum}", world.tail())))
+    let logged = world.seen();
+    let is_mark = |key: &[u8]| matches!(InternalKey::of(key), Some(InternalKey::Flush(_)));
+    Ok([
+        history.answered() as u64,
+        logged.values().filter(|it| matches!(it.content, Content::Floor(_))).count() as u64,
+        logged.keys().filter(|(key, _)| is_mark(key.as_bytes())).count() as u64,
+        stats[0].evicted,
+        stats.iter().map(|it| it.delayed_writes).sum(),
+        given_up.into(),
+    ])
 }
 
 fn run(seed: u64, tail: usize) -> (Outcome, Arc<World>) {
@@ -156,18 +249,20 @@ fn run(seed: u64, tail: usize) -> (Outcome, Arc<World>) {
     })
 }
 
-/// Seed 7 is a storm with majority quorums.
+/// Seeds 7 and 17 are storms with majority quorums: one with eviction, and one with short memory.
 #[test]
 fn the_same_seed_is_the_same_history_of_redis_clients() {
-    let seed = number("LALLY_SIM_SEED").unwrap_or(7);
-    let [one, other] = [(); 2].map(|()| run(seed, usize::MAX).1);
-    for (ours, theirs) in one.tail().lines().zip(other.tail().lines()) {
-        assert_eq!(ours, theirs, "the first event that differs");
+    for seed in number("LALLY_SIM_SEED").map_or(vec![7, 17], |seed| vec![seed]) {
+        let [one, other] = [(); 2].map(|()| run(seed, usize::MAX).1);
+        for (ours, theirs) in one.tail().lines().zip(other.tail().lines()) {
+            assert_eq!(ours, theirs, "the first event that differs");
+        }
+        assert_eq!(one.fingerprint(), other.fingerprint());
     }
-    assert_eq!(one.fingerprint(), other.fingerprint());
 }
 
-/// `LALLY_SIM_SEEDS` seeds from `LALLY_SIM_FIRST` on. Ten in a row have each weather with both quorums.
+/// `LALLY_SIM_SEEDS` seeds from `LALLY_SIM_FIRST` on. Ten in a row have each weather with both quorums, and
+/// thirty have each of these with each kind of memory.
 #[test]
 fn redis_clients_see_one_server() {
     let first = number("LALLY_SIM_FIRST").unwrap_or(1);
@@ -183,13 +278,18 @@ fn redis_clients_see_one_server() {
         work().into_iter().chain(other.join().unwrap()).collect()
     });
 
-    let answered: usize = outcomes.values().flatten().sum();
+    let counts = |at: usize| outcomes.values().flatten().map(move |counts| counts[at]);
+    let lines = COUNTED.iter().enumerate().map(|(at, what)| {
+        let seeds = counts(at).filter(|count| *count > 0).count();
+        format!("- {what}: {} in {seeds} seeds\n", counts(at).sum::<u64>())
+    });
     let failed = outcomes.iter().filter_map(|(seed, it)| Some((seed, it.as_ref().err()?)));
     let failed: Vec<_> = failed.map(|(seed, wrong)| format!("seed {seed}: {wrong:?}")).collect();
     let summary = format!(
-        "- seeds: {first} to {}\n- failed: {}\n- requests that were answered: {answered}\n",
+        "- seeds: {first} to {}\n- failed: {}\n{}",
         end - 1,
-        failed.len()
+        failed.len(),
+        lines.collect::<Vec<_>>().concat()
     );
     eprintln!("{summary}");
     let result = || format!("# Simulation with Redis clients, {}\n\n{summary}", results::date());
@@ -199,7 +299,10 @@ fn redis_clients_see_one_server() {
         "{}\nagain: LALLY_SIM_SEED=… one_seed_with_redis",
         failed.join("\n")
     );
-    assert!(answered > outcomes.len() * 300, "clients got hardly anything done");
+    assert!(counts(0).sum::<u64>() > (end - first) * 300, "clients got hardly anything done");
+    for (at, what) in COUNTED.iter().enumerate().filter(|_| end - first >= 10) {
+        assert!(counts(at).any(|count| count > 0), "no {what}: nothing was checked about them");
+    }
 }
 
 /// With `LALLY_SIM_SEED`: that one, told in full if it fails.

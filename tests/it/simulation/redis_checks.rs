@@ -39,6 +39,8 @@ pub enum What {
         number: i64,
         before: i64,
     },
+    /// A call that `churn.rs` checks.
+    Churn,
 }
 
 #[derive(Debug, Clone)]
@@ -72,10 +74,14 @@ impl History {
 
     /// The first example of each kind of fault. The queue must have been emptied in the end.
     pub fn check(&self, promises: Promises) -> Vec<String> {
+        let mut events = self.events.lock().unwrap().clone();
+        let is_forbidden = |error: &String| error.contains("OOM") || error == "HANGS";
+        if let Some(event) = events.iter().find(|it| it.result.as_ref().is_err_and(is_forbidden)) {
+            return vec![format!("out of memory, or no reply: {event:?}")];
+        }
         if promises == Promises::Recovery {
             return Vec::new();
         }
-        let mut events = self.events.lock().unwrap().clone();
         events.sort_by_key(|event| event.returned);
         let mut wrong = BTreeMap::new();
         let mut note = |kind: &'static str, is_wrong: bool, event: &Event| {

@@ -1,6 +1,7 @@
 //! Redis clients of a simulated cluster: counters, a queue, locks, transfers between accounts, and messages.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,9 +9,9 @@ use lally::adapters::resp::serve_stream;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cluster::{Cluster, Running};
+use super::cluster::{Cluster, Memory, Running};
 use super::redis_checks::{Event, History, What};
-use super::world::{Detail, Site, spawn};
+use super::world::{Detail, Site, World, spawn};
 
 const REGISTER: &str = "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) \
                         redis.call('publish', 'news', n) return n";
@@ -94,9 +95,18 @@ impl<'a> Client<'a> {
         Self { cluster, history, number, connections: BTreeMap::new(), ids: 0 }
     }
 
+    pub fn world(&self) -> &'a World {
+        &self.cluster.world
+    }
+
+    /// The time between two requests. Runs with short memory are longer, so clients are slower there.
+    pub fn pause(&self) -> Duration {
+        self.world().millis(0..if self.cluster.memory == Memory::Short { 200 } else { 40 })
+    }
+
     pub async fn run(mut self, end: Instant) {
         while Instant::now() < end {
-            sleep(self.cluster.world.millis(0..40)).await;
+            sleep(self.pause()).await;
             match self.number {
                 0 => self.listen(end).await,
                 _ => self.work().await,
@@ -189,19 +199,32 @@ impl<'a> Client<'a> {
 
     /// Sends commands to any node. Returns the sum of the numbers in the last reply, in which `OK` counts as 1.
     async fn ask(&mut self, what: What, commands: &[&[&str]]) -> Option<i64> {
+        let (event, _) = self.send(what, commands).await;
+        self.note(&event, &event);
+        event.result.ok()
+    }
+
+    /// Adds an event to the history, and its description to the trace.
+    pub fn note(&self, event: &Event, description: &impl Debug) {
+        let text = Detail::Text(format!("{description:?}"));
+        self.world().note("redis", event.site, event.site, text);
+        self.history.note(event.clone());
+    }
+
+    /// Sends commands to any node. The caller [notes](Self::note) the event.
+    pub async fn send(&mut self, what: What, commands: &[&[&str]]) -> (Event, Reply) {
         let (node, world) = (self.pick_node().await, &self.cluster.world);
         let (site, invoked) = (node.site, world.now());
         let open = self.connections.remove(&site).filter(|it| Arc::ptr_eq(&it.node, &node));
         let mut connection = open.unwrap_or_else(|| Connection::open(self.cluster, &node));
-        let reply = timeout(Duration::from_secs(10), connection.call(commands)).await;
+        // Writes stop while tombstones overflow the memory.
+        let patience =
+            Duration::from_secs(if self.cluster.memory == Memory::Ample { 10 } else { 90 });
+        let reply = timeout(patience, connection.call(commands)).await;
+        let reply = reply.unwrap_or_else(|_| Err("HANGS".to_owned()));
         let value = |text: &String| text.parse().unwrap_or_else(|_| i64::from(text == "OK"));
-        let result = reply.expect("no reply").map(|texts| texts.iter().map(value).sum());
+        let result = reply.clone().map(|texts| texts.iter().map(value).sum());
         self.connections.insert(site, connection);
-
-        let event = Event { what, site, invoked, returned: world.now(), result };
-        world.note("redis", site, site, Detail::Text(format!("{event:?}")));
-        let number = event.result.clone().ok();
-        self.history.note(event);
-        number
+        (Event { what, site, invoked, returned: world.now(), result }, reply)
     }
 }

@@ -60,7 +60,7 @@ fn steps(evidence: &Evidence, key: &Key) -> Vec<Step> {
     for ((_, version), seen) in stamped.take_while(|((other, _), _)| other == key) {
         let shown = match seen.content {
             Content::Live(_) => version.timestamp.as_nanos(),
-            Content::Tombstone => NOTHING,
+            Content::Tombstone | Content::Floor(_) => NOTHING,
         };
         // What nobody saw need not have happened.
         if certain.contains(version) || !read.contains(&shown) {

@@ -78,7 +78,7 @@ struct Payload {
     /// What the value is (see [`Value::form`]).
     #[prost(uint32, tag = "6")]
     kind: u32,
-    /// When the key expires.
+    /// When the key expires, or how far a floor reaches.
     #[prost(fixed64, optional, tag = "7")]
     until: Option<u64>,
 }
@@ -205,14 +205,14 @@ pub(crate) fn decode_payload(kind: u8, payload: &[u8]) -> Result<Piece, String> 
         let timestamp = Timestamp::from_nanos(payload.restamped);
         return Ok(Piece::Record(LogRecord::Restamped { key, version, timestamp }));
     }
+    let until = payload.until.map(Timestamp::from_nanos);
     let entry = match payload.value {
         Some(value) => {
-            let until = payload.until.map(Timestamp::from_nanos);
             let value = Value::from_parts(payload.kind, &value, until);
             let invalid = || format!("invalid value for kind {}", payload.kind);
             Entry::live(version, value.ok_or_else(invalid)?)
         }
-        None => Entry::tombstone(version),
+        None => Entry::removal(version, until),
     };
     Ok(Piece::Record(LogRecord::Write(KeyedEntry::new(key, entry))))
 }
@@ -266,6 +266,8 @@ fn encode_write(write: &KeyedEntry, out: &mut Vec<u8>) {
     if let Some(value) = write.entry.value() {
         encode_kind(value, out);
         encode_bytes(FIELD_VALUE, value.as_bytes(), out);
+    } else if let Some(through) = write.entry.stated_time() {
+        encode_fixed64(FIELD_UNTIL, through.as_nanos(), out);
     }
 }
 

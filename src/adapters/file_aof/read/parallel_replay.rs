@@ -2,8 +2,8 @@
 //!
 //! One thread reads, verifies and decodes records. Others apply them, each for its share of the keys, so that records
 //! of one key keep their order. Records are handed over in batches, and only a few batches wait. So reading faster
-//! than applying does not take more memory. A horizon that is cancelled concerns all keys, so everything before it is
-//! applied first.
+//! than applying does not take more memory. A flush and a horizon that is cancelled concern all keys, so everything
+//! before them is applied first.
 
 use std::hash::BuildHasher;
 use std::num::NonZero;
@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 use rapidhash::fast::SeedableState;
 
 use crate::adapters::file_aof::files::format::max_encoded_bytes;
-use crate::domain::{Key, Timestamp};
+use crate::domain::{InternalKey, Key, Timestamp};
 use crate::ports::{LogError, LogRecord, ReplayVisitor};
 
 /// Maximum number of threads that apply records. More would only wait for the reader.
@@ -31,6 +31,8 @@ pub(crate) struct ParallelReplay {
     visitor: Box<dyn ReplayVisitor>,
     shares: Vec<Share>,
     hasher: SeedableState<'static>,
+    /// While the threads are ended: how many there were, and after how many records they start again.
+    paused: Option<(usize, usize)>,
     /// Whether all records so far were applied, as far as is known.
     outcome: Result<(), LogError>,
 }
@@ -51,8 +53,13 @@ impl ParallelReplay {
     }
 
     fn with_threads(visitor: Box<dyn ReplayVisitor>, threads: usize) -> Self {
-        let mut replay =
-            Self { visitor, shares: Vec::new(), hasher: SeedableState::random(), outcome: Ok(()) };
+        let mut replay = Self {
+            visitor,
+            shares: Vec::new(),
+            hasher: SeedableState::random(),
+            paused: None,
+            outcome: Ok(()),
+        };
         replay.start_threads(threads);
         replay
     }
@@ -65,12 +72,20 @@ impl ParallelReplay {
 
     /// Adds the next record.
     pub(crate) fn visit(&mut self, record: LogRecord) {
-        if matches!(record, LogRecord::Horizon(Timestamp::ZERO)) {
-            let threads = self.shares.len();
+        let is_flush =
+            |key: &Key| matches!(InternalKey::of(key.as_bytes()), Some(InternalKey::Flush(_)));
+        if matches!(record, LogRecord::Horizon(Timestamp::ZERO))
+            || key_of(&record).is_some_and(is_flush)
+        {
+            // Such records often come in a row, and starting threads takes time.
+            let threads = self.paused.map_or(self.shares.len(), |(threads, _)| threads);
             self.wait_for_threads();
-            self.visitor.visit(record);
-            self.start_threads(threads);
-            return;
+            self.paused = Some((threads, BATCH_RECORDS));
+        } else if let Some((threads, left)) = self.paused.take() {
+            match left.checked_sub(1) {
+                Some(left) => self.paused = Some((threads, left)),
+                None => self.start_threads(threads),
+            }
         }
         if matches!(record, LogRecord::Horizon(_)) {
             self.shares.iter_mut().for_each(|share| share.add(record.clone()));

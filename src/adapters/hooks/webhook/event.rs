@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use serde::Serialize;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::adapters::entry_json::{JsonBytes, JsonValue, time_text};
-use crate::domain::Version;
+use crate::domain::{NodeId, Version};
 use crate::ports::{OpKind, Operation};
 
 /// The memory that a waiting event needs in addition to its body.
@@ -12,7 +13,7 @@ const OVERHEAD: u64 = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Event {
-    /// The version that was written. It identifies the change.
+    /// Identifies the change: the version that was written. For a removal, a hash of the key is mixed into its node.
     pub(super) version: Version,
     /// The body, in JSON.
     pub(super) body: Bytes,
@@ -49,8 +50,11 @@ impl EventTemplate {
     pub(super) fn event(&self, change: &Operation) -> Option<Event> {
         let version = change.version.filter(|_| change.kind != OpKind::Get)?;
         let member = change.key.member();
+        // A floor or a flush removes many with one version.
+        let which = if change.kind == OpKind::Remove { xxh3_64(change.key.stored()) } else { 0 };
+        let identity = Version { node: NodeId::new(version.node.as_u64() ^ which), ..version };
         let body = Body {
-            id: &id(version),
+            id: &id(identity),
             webhook: &self.webhook,
             cluster: &self.cluster,
             node: version.node.to_string(),
@@ -63,7 +67,7 @@ impl EventTemplate {
         };
         // This cannot fail, because the body has only text.
         let body = serde_json::to_vec(&body).ok()?.into();
-        Some(Event { version, body })
+        Some(Event { version: identity, body })
     }
 }
 

@@ -662,6 +662,7 @@ mod tests {
                 expiring: 1,
                 payload_bytes: 300,
                 memory_bytes: 2_000,
+                garbage_bytes: 200,
             },
             digest: Digest::default(),
             horizon: Some(Timestamp::from_nanos(1_500_000_000)),

@@ -16,7 +16,7 @@ use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 use crate::adapters::http::json::render_cluster::state_name;
-use crate::domain::MemberState;
+use crate::domain::{MemberState, MemoryState};
 use crate::ports::{
     ClientApi, ClusterStatus, ComparisonStats, LogStats, MemberStatus, NodeStats, PeerError,
     ReloadStats, ReplyTimes, SyncTimes,
@@ -281,6 +281,7 @@ impl Scrape {
         let awaited = self.metrics.bodies_awaited.load(Ordering::Relaxed) as u64;
         let connections = self.metrics.connections.open.len() as u64;
         let replies = self.metrics.reply_budget.used() as u64;
+        let is = |state| u64::from(stats.memory_state == state);
         for (name, help, value) in [
             ("ready", "1 if the node is ready, else 0", ready),
             ("keys", "Keys with a value", store.keys),
@@ -288,6 +289,21 @@ impl Scrape {
             ("expiring_keys", "Entries that set the expiry of a key", store.expiring),
             ("payload_bytes", "Bytes of all keys and values", store.payload_bytes),
             ("memory_bytes", "Bytes of memory used by the data", store.memory_bytes),
+            (
+                "memory_garbage_bytes",
+                "The part of them that tombstones and expired keys take",
+                store.garbage_bytes,
+            ),
+            (
+                "memory_full",
+                "1 if writes that need more memory are refused, else 0",
+                is(MemoryState::Full),
+            ),
+            (
+                "memory_slowed",
+                "1 if writes wait for tombstones to be dropped, else 0",
+                is(MemoryState::Slowed),
+            ),
             ("log_bytes", "Bytes of the log on disk", log.bytes),
             ("log_disk_full", "1 if the disk of the log is full, else 0", u64::from(log.is_full)),
             ("log_queue_bytes", "Bytes waiting to be written to the log", log.queued_bytes),
@@ -385,7 +401,11 @@ impl Scrape {
                 stats.late_arrivals,
             ),
             ("tombstones_dropped", "Tombstones dropped", stats.tombstones_dropped),
-            ("expired", "Expired keys whose value was freed", stats.expired),
+            ("expired", "Keys that have expired", stats.expired),
+            ("evicted", "Keys that the cluster has evicted", stats.evicted),
+            ("hits", "Reads that have found their key", stats.lookups.hits),
+            ("misses", "Reads that have not found their key", stats.lookups.misses),
+            ("memory_delays", "Requests that have waited for memory", stats.delayed_writes),
             ("entries_quarantined", "Entries put into quarantine", stats.quarantined),
             ("hook_drops", "Hook calls dropped because the hook was slow", stats.hook_drops),
             ("hook_panics", "Hook calls that panicked", stats.hook_panics),

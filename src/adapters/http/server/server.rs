@@ -394,6 +394,13 @@ mod tests {
             Ok(0)
         }
 
+        async fn set_eviction(
+            &self,
+            _: Option<crate::domain::Eviction>,
+        ) -> Result<(), crate::ports::ClientError> {
+            Ok(())
+        }
+
         async fn ask_all(&self, _: bytes::Bytes) -> Vec<bytes::Bytes> {
             Vec::new()
         }

@@ -170,6 +170,7 @@ impl Program for Batch {
             may_wait: false,
             scripts_end: None,
             lacked_room: false,
+            counts_reads: false,
         };
         let mut arguments: Vec<&[u8]> = Vec::with_capacity(8);
         let (mut is_kept, written_before) = (true, context.data.written());
@@ -236,6 +237,12 @@ impl Program for Batch {
     fn writes(&self) -> bool {
         self.commands.iter().any(|(command, _)| command.has(Flags::WRITES | Flags::PUBSUB))
             || self.watched.is_some()
+    }
+
+    fn grows(&self) -> bool {
+        let is_script =
+            |command: &Command| command.has(Flags::WRITES) && command.group == "scripting";
+        self.commands.iter().any(|(command, _)| command.has(Flags::GROWS) || is_script(command))
     }
 
     fn bytes(&self) -> usize {

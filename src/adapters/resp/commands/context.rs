@@ -5,7 +5,7 @@ use std::time::Instant;
 use crate::adapters::resp::protocol::numbers::{parse_float, parse_integer};
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::Shared;
-use crate::domain::{Access, Collection, Key, KeyType, OpKind, Timestamp};
+use crate::domain::{Access, Collection, Key, KeyType, OpKind, Record, Timestamp};
 use crate::ports::Transaction;
 
 use super::command::{Command, Flags, Run};
@@ -15,6 +15,7 @@ use super::{databases, general};
 pub(crate) type Done = Result<(), CommandError>;
 
 /// The data, the reply, and what is known of the client.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct Context<'a> {
     pub(crate) data: &'a mut dyn Transaction,
     pub(crate) reply: Reply,
@@ -29,6 +30,8 @@ pub(crate) struct Context<'a> {
     pub(crate) scripts_end: Option<Instant>,
     /// Whether the last command was undone because there was no room for its reply.
     pub(crate) lacked_room: bool,
+    /// Whether the keys that the present command looks up count as hits and misses.
+    pub(crate) counts_reads: bool,
 }
 
 impl Context<'_> {
@@ -36,6 +39,8 @@ impl Context<'_> {
     pub(crate) fn execute(&mut self, command: &Command, arguments: &[&[u8]]) -> Done {
         let begun = self.reply.bytes.len();
         self.lacked_room = false;
+        self.counts_reads = command.has(Flags::READS)
+            || (command.has(Flags::READS_FIRST) && command.group == "string");
         // A command that fails has written nothing. Scripts decide that themselves.
         let can_be_undone = command.has(Flags::WRITES) && command.group != "scripting";
         if can_be_undone {
@@ -93,6 +98,7 @@ impl Context<'_> {
         if value.is_none() && record.as_ref().is_some_and(|record| record.key_type(now).is_some()) {
             return Err(CommandError::WRONG_TYPE);
         }
+        self.note_read(record.as_ref().filter(|_| value.is_some()));
         Ok(read(&mut self.reply, value.as_deref()))
     }
 
@@ -119,8 +125,19 @@ impl Context<'_> {
         key: &Key,
         wanted: KeyType,
     ) -> Result<Collection, CommandError> {
-        let Some(record) = self.data.record(key) else { return Ok(Collection::default()) };
-        record.collection(wanted, self.data.now()).ok_or(CommandError::WRONG_TYPE)
+        let (record, now) = (self.data.record(key), self.data.now());
+        let found =
+            record.as_ref().map(|it| it.collection(wanted, now).ok_or(CommandError::WRONG_TYPE));
+        let found = found.transpose()?.unwrap_or_default();
+        self.note_read(record.as_ref().filter(|_| !found.is_empty()));
+        Ok(found)
+    }
+
+    /// Counts a hit or a miss, if the command is one that reads.
+    pub(crate) fn note_read(&mut self, found: Option<&Record>) {
+        if self.counts_reads {
+            self.data.note_read(found);
+        }
     }
 
     /// As [`collection`](Self::collection). But a client that waits for something to take does not mind other types. And one

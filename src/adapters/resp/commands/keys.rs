@@ -2,10 +2,12 @@
 
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::{Key, KeyType, Value};
+use crate::domain::data::list::End;
+use crate::domain::{Collection, Key, KeyType, Value};
 
 use super::context::{Context, Done, from_ms, integer, is, to_ms};
 use super::databases;
+use super::lists::push_all;
 use super::strings::{after, invalid_expiry, type_name};
 
 pub(crate) fn del(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -22,7 +24,9 @@ pub(crate) fn exists(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let mut count = 0;
     for name in &a[1..] {
         let key = c.key(name)?;
-        count += usize::from(c.data.key_type(&key).is_some());
+        let found = c.data.record(&key).filter(|it| it.key_type(c.data.now()).is_some());
+        c.note_read(found.as_ref());
+        count += usize::from(found.is_some());
     }
     c.reply.count(count);
     Ok(())
@@ -126,8 +130,20 @@ fn copy_key(c: &mut Context<'_>, from: &Key, to: &Key) -> Done {
         return Ok(c.data.set(to, found.value.with_expiry(until))?);
     }
     let Some(key_type) = c.data.key_type(from) else { return Ok(()) };
-    for member in c.collection(from, key_type)?.elements() {
-        c.data.set(&to.with_member(member.name())?, member.to_value())?;
+    let members = c.collection(from, key_type)?;
+    if key_type == KeyType::List {
+        // With new positions, so that floors can cover them.
+        push_all(
+            c,
+            to,
+            &Collection::default(),
+            End::Right,
+            members.elements().map(|it| it.value()),
+        )?;
+    } else {
+        for member in members.elements() {
+            c.data.set(&to.with_member(member.name())?, member.to_value())?;
+        }
     }
     if until.is_some() {
         c.data.expire(to, until);
@@ -207,13 +223,15 @@ pub(crate) fn object(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         c.reply.null();
         return Ok(());
     };
+    let usage = c.data.record(&key).map(|record| record.usage()).unwrap_or_default();
     match a[1].to_ascii_uppercase().as_slice() {
         b"ENCODING" => {
             let value = c.data.get(&key).map(|found| found.value);
             c.reply.bulk(encoding(found, value.as_ref()));
         }
         b"REFCOUNT" => c.reply.integer(1),
-        b"IDLETIME" | b"FREQ" => c.reply.integer(0),
+        b"IDLETIME" => c.reply.integer(usage.idle(c.data.now()).as_secs().cast_signed()),
+        b"FREQ" => c.reply.integer(usage.uses.into()),
         _ => return Err(CommandError::new("ERR Unknown subcommand; try OBJECT HELP")),
     }
     Ok(())

@@ -12,18 +12,12 @@ use super::context::{Context, Done, is, positive};
 use super::databases;
 use super::strings::type_name;
 
-/// The first keys with a prefix in the order of a listing, from a place on. Only those of a database, if one is given.
-fn keys_from(
-    c: &mut Context<'_>,
-    db: Option<u32>,
-    prefix: &[u8],
-    from: Cursor,
-    limit: usize,
-) -> Vec<Key> {
-    let prefix = [&databases::prefix(db.unwrap_or(0)), prefix].concat();
+/// The first keys of the present database with a prefix, in the order of a listing, from a place on.
+fn keys_from(c: &mut Context<'_>, prefix: &[u8], from: Cursor, limit: usize) -> Vec<Key> {
+    let prefix = [&databases::prefix(c.db), prefix].concat();
     let (mut listing, mut keys) = (Listing { prefix, from, limit }, Vec::new());
     loop {
-        let page = c.data.list(db, &listing);
+        let page = c.data.list(c.db, &listing);
         keys.extend(page.keys);
         match page.next.filter(|_| keys.len() < limit) {
             Some(next) => listing.from = next,
@@ -34,7 +28,7 @@ fn keys_from(
 
 pub(crate) fn keys(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let (pattern, db) = (Glob::new(a[1])?, c.db);
-    let keys = keys_from(c, Some(db), pattern.prefix(), Cursor::default(), usize::MAX);
+    let keys = keys_from(c, pattern.prefix(), Cursor::default(), usize::MAX);
     let names = keys.iter().filter_map(|key| databases::name(db, key));
     c.reply.strings(&names.filter(|name| pattern.matches(name)).collect::<Vec<_>>());
     Ok(())
@@ -50,9 +44,9 @@ pub(crate) fn randomkey(c: &mut Context<'_>, _: &[&[u8]]) -> Done {
     // The order of a listing is that of hashes, so the first keys behind a random place are random keys.
     let (db, mut random) = (c.db, rand::rng());
     let place = c.data.random_place(db, random.random());
-    let mut keys = keys_from(c, Some(db), b"", place, 2);
+    let mut keys = keys_from(c, b"", place, 2);
     if keys.is_empty() {
-        keys = keys_from(c, Some(db), b"", Cursor::default(), 2);
+        keys = keys_from(c, b"", Cursor::default(), 2);
     }
     c.reply.optional(keys.choose(&mut random).and_then(|key| databases::name(db, key)));
     Ok(())
@@ -64,10 +58,7 @@ pub(crate) fn flush(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => {}
         _ => return Err(CommandError::SYNTAX),
     }
-    let db = Some(c.db).filter(|_| !is(a[0], "flushall"));
-    for key in keys_from(c, db, b"", Cursor::default(), usize::MAX) {
-        c.data.remove(&key);
-    }
+    c.data.flush(Some(c.db).filter(|_| !is(a[0], "flushall")));
     c.reply.ok();
     Ok(())
 }
@@ -126,7 +117,7 @@ pub(crate) fn scan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let prefix = options.prefix();
     let prefix = [&databases::prefix(db), prefix].concat();
     let list = |from, limit| {
-        let mut page = c.data.list(Some(db), &Listing { prefix: prefix.clone(), from, limit });
+        let mut page = c.data.list(db, &Listing { prefix: prefix.clone(), from, limit });
         page.keys.retain(|key| {
             let has_type = |wanted: &String| type_name(c.data.key_type(key)) == wanted;
             databases::name(db, key).is_some_and(|name| options.matches(name))

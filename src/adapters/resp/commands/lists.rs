@@ -31,18 +31,18 @@ fn parse_end(word: &[u8]) -> Result<End, CommandError> {
         .ok_or(CommandError::SYNTAX)
 }
 
-fn push_all(
+pub(super) fn push_all(
     c: &mut Context<'_>,
     key: &Key,
     list: &Collection,
     end: End,
-    elements: &[&[u8]],
+    elements: impl IntoIterator<Item = impl AsRef<[u8]>>,
 ) -> Done {
-    let mut positions = list::free_positions(list, end, c.data.now());
+    let mut positions = list::free_positions(list, end, c.data.next_version());
     for element in elements {
         c.data.set(
             &key.with_member(positions.next().ok_or(NO_POSITION)?)?,
-            Value::element(element),
+            Value::element(element.as_ref()),
         )?;
     }
     Ok(())
@@ -67,11 +67,19 @@ fn take(c: &mut Context<'_>, key: &Key, list: &Collection, end: End, count: Opti
     if count.is_some() {
         c.reply.array(ranks.len());
     }
-    for element in end.first(list.range(ranks)) {
-        c.reply.bulk(element.value());
-        c.remove_members(key, [element.name()])?;
-    }
-    Ok(())
+    end.first(list.range(ranks.clone())).for_each(|element| c.reply.bulk(element.value()));
+    remove(c, key, list.range(ranks))
+}
+
+/// Removes elements of a list.
+fn remove<'a>(
+    c: &mut Context<'_>,
+    key: &Key,
+    elements: impl IntoIterator<Item = Element<'a>>,
+) -> Done {
+    let mut positions: Vec<_> = elements.into_iter().map(|element| element.name()).collect();
+    positions.sort_unstable();
+    Ok(c.data.remove_elements(key, &positions)?)
 }
 
 /// `LPOP` and `RPOP`.
@@ -141,8 +149,8 @@ pub(crate) fn lmove(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         return Ok(());
     }
     // In this order. A list that is empty in between would lose its expiry.
-    push_all(c, &to, &target, to_end, &[&element.value()])?;
-    c.remove_members(&from, [element.name()])
+    push_all(c, &to, &target, to_end, [element.value()])?;
+    remove(c, &from, [element])
 }
 
 pub(crate) fn lrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -177,14 +185,11 @@ pub(crate) fn ltrim(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let range = IndexRange(integer(a[2])?, integer(a[3])?);
     let key = c.key(a[1])?;
     let list = c.collection(&key, KeyType::List)?;
+    // Also if nothing is kept. A tombstone of the key would remove elements that this node has not seen.
     let kept = range.within(list.len());
     c.reply.ok();
-    if kept.is_empty() {
-        c.remove(&key);
-        return Ok(());
-    }
     let trimmed = list.range(0..kept.start).chain(list.range(kept.end..list.len()));
-    c.remove_members(&key, trimmed.map(|element| element.name()))
+    remove(c, &key, trimmed)
 }
 
 pub(crate) fn lrem(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -196,7 +201,7 @@ pub(crate) fn lrem(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let same = list::find(&list, a[3], end, usize::MAX).take(wanted.unwrap_or(usize::MAX));
     let same: Vec<_> = same.map(|(_, element)| element).collect();
     c.reply.count(same.len());
-    c.remove_members(&key, same.iter().map(Element::name))
+    remove(c, &key, same)
 }
 
 pub(crate) fn linsert(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -211,7 +216,7 @@ pub(crate) fn linsert(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         c.reply.integer(if list.is_empty() { 0 } else { -1 });
         return Ok(());
     };
-    let position = list::position_at(&list, pivot + usize::from(!is_before), c.data.now());
+    let position = list::position_at(&list, pivot + usize::from(!is_before), c.data.next_version());
     c.data.set(&key.with_member(position.ok_or(NO_POSITION)?)?, Value::element(a[4]))?;
     c.reply.count(list.len() + 1);
     Ok(())

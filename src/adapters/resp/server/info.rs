@@ -15,13 +15,16 @@ use crate::adapters::resp::commands::table::COMMANDS;
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::scripts::engine::REDIS_VERSION;
-use crate::domain::MAX_VALUE_BYTES;
-use crate::ports::NodeStats;
+use crate::domain::{Eviction, MAX_VALUE_BYTES};
+use crate::ports::{Lookups, NodeStats};
 
 use super::session::Session;
 use super::session_calls::{push_pairs, unknown_subcommand};
 
 type Done = Result<(), CommandError>;
+
+/// The only setting that `CONFIG SET` changes.
+const POLICY: &str = "maxmemory-policy";
 
 /// Settings that only change how Redis stores data. Changing them has no effect here.
 const WITHOUT_EFFECT: &[&str] = &[
@@ -46,6 +49,8 @@ const WITHOUT_EFFECT: &[&str] = &[
     "active-expire-effort",
     "activedefrag",
     "latency-tracking",
+    "maxmemory-samples",
+    "lazyfree-lazy-eviction",
 ];
 
 impl Session {
@@ -53,8 +58,7 @@ impl Session {
     pub(super) fn info(&mut self, a: &[&[u8]]) {
         let services = &self.services;
         let (stats, cluster) = (services.api.stats(), services.api.cluster());
-        let NodeStats { store, memory_limit, log, .. } = &stats;
-        let limit = memory_limit.as_bytes().unwrap_or_default();
+        let NodeStats { store, log, evicted, lookups: Lookups { hits, misses }, .. } = &stats;
         let uptime = services.since.elapsed().as_secs();
         let commands = services.shared.commands.load(Ordering::Relaxed);
         let connections = &services.metrics.connections;
@@ -91,15 +95,7 @@ impl Session {
                         .count(),
                 ),
             ),
-            (
-                "Memory",
-                format!(
-                    "used_memory:{0}\r\nused_memory_dataset:{0}\r\nmaxmemory:{limit}\r\nmaxmemory_policy:noeviction\r\n\
-                 mem_fragmentation_ratio:1.00\r\nnumber_of_cached_scripts:{1}\r\n",
-                    store.memory_bytes,
-                    services.shared.scripts.count(),
-                ),
-            ),
+            ("Memory", memory(&stats, services.shared.scripts.count())),
             (
                 "Persistence",
                 format!(
@@ -114,7 +110,8 @@ impl Session {
                 "Stats",
                 format!(
                     "total_connections_received:{}\r\ntotal_commands_processed:{commands}\r\nrejected_connections:{}\r\n\
-                 expired_keys:{}\r\nevicted_keys:0\r\npubsub_channels:{}\r\npubsub_patterns:{}\r\n",
+                 expired_keys:{}\r\nevicted_keys:{evicted}\r\nkeyspace_hits:{hits}\r\nkeyspace_misses:{misses}\r\n\
+                 pubsub_channels:{}\r\npubsub_patterns:{}\r\n",
                     self.info.id,
                     connections.refused.load(Ordering::Relaxed),
                     stats.expired,
@@ -155,7 +152,7 @@ impl Session {
         self.reply.verbatim(&text);
     }
 
-    pub(super) fn config(&mut self, a: &[&[u8]]) -> Done {
+    pub(super) async fn config(&mut self, a: &[&[u8]]) -> Done {
         match (a[1].to_ascii_uppercase().as_slice(), &a[2..]) {
             (b"GET", patterns @ [_, ..]) => {
                 let stats = self.services.api.stats();
@@ -166,7 +163,7 @@ impl Session {
                     ("databases", DATABASES.to_string()),
                     ("maxclients", options.max_connections().to_string()),
                     ("maxmemory", limit.to_string()),
-                    ("maxmemory-policy", "noeviction".to_owned()),
+                    (POLICY, stats.eviction.to_string()),
                     ("notify-keyspace-events", String::new()),
                     ("port", self.services.port.to_string()),
                     ("proto-max-bulk-len", MAX_VALUE_BYTES.to_string()),
@@ -183,14 +180,21 @@ impl Session {
                 push_pairs(&mut self.reply, &found);
             }
             (b"SET", pairs @ [_, _, ..]) => {
-                for name in pairs.iter().step_by(2) {
+                let mut policy = None;
+                for pair in pairs.chunks(2) {
+                    let [name, value] = pair else { return Err(CommandError::SYNTAX) };
                     let name = String::from_utf8_lossy(name).to_lowercase();
-                    if !WITHOUT_EFFECT.contains(&name.as_str()) {
+                    if name == POLICY {
+                        policy = Some(parse_policy(value)?);
+                    } else if !WITHOUT_EFFECT.contains(&name.as_str()) {
                         let text = format!(
                             "ERR CONFIG SET failed - '{name}' cannot be changed here; see docs/configuration.md for the settings of a node"
                         );
                         return Err(text.into());
                     }
+                }
+                if let Some(policy) = policy {
+                    self.services.api.set_eviction(policy).await?;
                 }
                 self.reply.ok();
             }
@@ -307,6 +311,27 @@ impl Session {
         self.reply.bulk(user);
         Ok(())
     }
+}
+
+/// The section of `INFO` about memory.
+fn memory(stats: &NodeStats, scripts: usize) -> String {
+    let NodeStats { store, memory_limit, eviction, memory_state, .. } = stats;
+    format!(
+        "used_memory:{}\r\nused_memory_dataset:{}\r\nmaxmemory:{}\r\nmaxmemory_policy:{eviction}\r\n\
+         mem_fragmentation_ratio:1.00\r\nlally_memory_state:{}\r\nnumber_of_cached_scripts:{scripts}\r\n",
+        store.memory_bytes,
+        store.memory_bytes.saturating_sub(store.garbage_bytes),
+        memory_limit.as_bytes().unwrap_or_default(),
+        memory_state.as_str(),
+    )
+}
+
+/// `None` for `default`, which lets the configuration of each node apply again.
+fn parse_policy(name: &[u8]) -> Result<Option<Eviction>, CommandError> {
+    let policy = (!is(name, "default")).then(|| String::from_utf8_lossy(name).parse());
+    policy.transpose().map_err(|error| {
+        format!("ERR CONFIG SET failed (possibly related to argument '{POLICY}') - argument(s) {error}, default").into()
+    })
 }
 
 /// The seconds of processor time that the process has used.

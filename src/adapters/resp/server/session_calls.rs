@@ -46,7 +46,7 @@ impl Session {
                 return Err(CommandError::new("ERR This instance has cluster support disabled"));
             }
             SessionCall::Command => self.command(a)?,
-            SessionCall::Config => self.config(a)?,
+            SessionCall::Config => self.config(a).await?,
             SessionCall::Discard => {
                 self.queued.take().ok_or(CommandError::new("ERR DISCARD without MULTI"))?;
                 self.watched.clear();

@@ -273,22 +273,26 @@ impl Asking<'_> {
         let ready = self.ask(Method::GET, "/readyz", Bytes::new()).await?;
         let cluster = self.ask(Method::GET, "/cluster", Bytes::new()).await?;
         let stop = self.ask(Method::GET, "/cluster/safe-to-stop", Bytes::new()).await?;
-        let not_ready = match serde_json::from_slice::<ErrorAnswer>(&ready.body) {
-            Ok(said) if !ready.status.is_success() => Some(said.message),
-            _ => parse_response::<ErrorAnswer>(&ready).map(|_| None)?,
+        let (not_ready, said) = match serde_json::from_slice::<ErrorAnswer>(&ready.body) {
+            Ok(said) if !ready.status.is_success() => (Some(said.message), String::new()),
+            _ => (None, parse_response::<ErrorAnswer>(&ready)?.message),
         };
+        let warning = said.split_once(", but ").map(|(_, warning)| warning.trim_end_matches('.'));
         let (seen, stopping): (ClusterAnswer, StopAnswer) =
             (parse_response(&cluster)?, parse_response(&stop)?);
         if self.json {
             let [cluster, stop] = [cluster, stop].map(|answered| parsed(&answered));
             let is_ready = not_ready.is_none();
             let all = json!({
-                "ready": is_ready, "not_ready": &not_ready, "cluster": cluster, "safe_to_stop": stop,
+                "ready": is_ready, "not_ready": &not_ready, "warning": warning, "cluster": cluster, "safe_to_stop": stop,
             });
             self.show_json(all.to_string().as_bytes())?;
         } else {
             let text = output::status(self.node.addr(), not_ready.as_deref(), &seen, &stopping);
             self.out.write_all(text.as_bytes())?;
+            if let Some(warning) = warning {
+                writeln!(self.out, "warning: {}", output::escape_control_chars(warning))?;
+            }
         }
         let Some(why) = not_ready else { return Ok(()) };
         let why = output::escape_control_chars(&why);

@@ -1,0 +1,290 @@
+//! `MemoryGuard`: watches the memory of this node, and holds up writes while garbage fills it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::app::membership::members::Members;
+use crate::app::replica::keyspace::Keyspace;
+use crate::app::runtime::live_settings::LiveSettings;
+use crate::app::write::write_path::{Request, WritePath};
+use crate::domain::{
+    Eviction, Key, MemoryState, MemoryUse, Pressure, QuorumSpec, Record, Throttle, Timestamp,
+    has_majority_up,
+};
+use crate::ports::{ClientError, Command, Lane, Lookups, Message};
+
+use super::evictor::Evictor;
+
+/// How often the memory is looked at: while keys may be evicted, and otherwise.
+const INTERVALS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
+
+/// How often a write that is held up tries again.
+const RETRY_AFTER: Duration = Duration::from_millis(5);
+
+/// How long a write is held up at most, if the memory [overflows](Pressure::Overflowing) and a majority is up. That is enough to
+/// give up a member and drop the tombstones.
+const MAX_STOP: Duration = Duration::from_secs(120);
+
+/// How long a refused or delayed write decides the [state](MemoryGuard::state).
+const REMEMBERED_FOR: Duration = Duration::from_secs(10);
+
+/// How many bytes of keys that were read here are sent to the home node at a time.
+const MAX_READ_BYTES: usize = 128 * 1_024;
+
+pub(crate) struct MemoryGuard {
+    store: Arc<Keyspace>,
+    live: Arc<LiveSettings>,
+    members: Arc<Members>,
+    pub(crate) evictor: Evictor,
+    /// The smallest `max_memory` of the other members.
+    least_limit: AtomicU64,
+    throttle: Mutex<Throttle>,
+    began: Instant,
+    /// Notified by writes while memory is [short](Pressure::Short).
+    pub(crate) short: Notify,
+    /// Notified by writes that wait for an eviction.
+    over: Notify,
+    troubles: Mutex<Troubles>,
+    delayed: AtomicU64,
+    /// Hits and misses of the clients of this node.
+    lookups: [AtomicU64; 2],
+    /// Keys that were read here, for the home node, and their length.
+    read: Mutex<(Vec<Key>, usize)>,
+}
+
+/// When a write was last refused, and last held up by garbage.
+#[derive(Clone, Copy, Default)]
+struct Troubles {
+    refused: Option<Instant>,
+    delayed: Option<Instant>,
+}
+
+impl MemoryGuard {
+    pub(crate) fn new(
+        store: Arc<Keyspace>,
+        live: Arc<LiveSettings>,
+        members: Arc<Members>,
+    ) -> Self {
+        members.announce_limit(live.limits().max_memory);
+        Self {
+            store,
+            live,
+            members,
+            evictor: Evictor::default(),
+            least_limit: AtomicU64::new(u64::MAX),
+            throttle: Mutex::default(),
+            began: Instant::now(),
+            short: Notify::new(),
+            over: Notify::new(),
+            troubles: Mutex::default(),
+            delayed: AtomicU64::new(0),
+            lookups: Default::default(),
+            read: Mutex::default(),
+        }
+    }
+
+    /// The policy that was set at run time, or else that of the configuration.
+    pub(crate) fn eviction(&self) -> Eviction {
+        self.store.eviction().unwrap_or_else(|| self.live.limits().eviction)
+    }
+
+    /// The memory of this node, with its own limit.
+    pub(crate) fn own(&self) -> MemoryUse {
+        self.store.memory(self.live.limits().max_memory)
+    }
+
+    /// The same with the smallest limit in the cluster, since all members hold the same data. A member that cannot hold the live
+    /// data anyway does not count.
+    pub(crate) fn shared(&self) -> MemoryUse {
+        let (own, least) = (self.own(), self.least_limit.load(Ordering::Relaxed));
+        let counts = least < own.limit && (own.live < least || self.eviction() != Eviction::None);
+        if counts { MemoryUse { limit: least, ..own } } else { own }
+    }
+
+    /// [Delays](Self::delay) a write that needs memory, and then [checks the garbage](Self::check_garbage). Cancel safe.
+    pub(crate) async fn admit(&self, patience: Duration) -> Result<(), ClientError> {
+        if self.delay(patience).await { self.check_garbage() } else { Ok(()) }
+    }
+
+    /// Waits until a write that needs memory may begin, at most for `patience`. Returns whether it has waited. Cancel safe.
+    pub(crate) async fn delay(&self, patience: Duration) -> bool {
+        if self.admits() {
+            return false;
+        }
+        self.delayed.fetch_add(1, Ordering::Relaxed);
+        if self.shared().pressure() >= Pressure::Crowded {
+            self.troubles.lock().delayed = Some(Instant::now());
+        }
+        let waiting = async {
+            while !self.admits() {
+                sleep(RETRY_AFTER).await;
+            }
+        };
+        Box::pin(timeout(patience, waiting)).await.ok();
+        true
+    }
+
+    /// Refuses a write that has waited if garbage [clogs](MemoryUse::is_clogged) the memory. With a majority, that passes soon.
+    pub(crate) fn check_garbage(&self) -> Result<(), ClientError> {
+        match self.own() {
+            memory if !memory.is_clogged() => Ok(()),
+            _ if self.can_drop_garbage() => {
+                Err(ClientError::Overloaded("tombstones fill the memory"))
+            }
+            memory => Err(ClientError::MemoryFull { max_memory: memory.limit }),
+        }
+    }
+
+    /// Whether the members that are up can drop tombstones, at the latest after they have given up the others.
+    fn can_drop_garbage(&self) -> bool {
+        has_majority_up(&self.members.view()) && self.members.is_complete()
+    }
+
+    fn admits(&self) -> bool {
+        let memory = self.shared();
+        // Plain writes do not pass the home node, and can be faster than its evictions.
+        if memory.has_reached(100) && self.may_evict() && !self.eviction().is_volatile() {
+            self.over.notify_one();
+            return false;
+        }
+        if memory.pressure() == Pressure::None {
+            return true;
+        }
+        self.short.notify_one();
+        self.throttle.lock().admits(memory, self.began.elapsed())
+    }
+
+    /// Waits while the memory overflows and garbage can be dropped, or until `is_over`. Returns whether it has waited. Cancel safe.
+    pub(crate) async fn wait_while_overflowing(&self, is_over: impl Fn() -> bool) -> bool {
+        let mut since = None;
+        while self.shared().pressure() == Pressure::Overflowing
+            && self.can_drop_garbage()
+            && since.get_or_insert_with(Instant::now).elapsed() < MAX_STOP
+            && !is_over()
+        {
+            self.short.notify_one();
+            self.troubles.lock().delayed = Some(Instant::now());
+            Box::pin(sleep(RETRY_AFTER)).await;
+        }
+        since.is_some()
+    }
+
+    /// Whether eviction is on, and has found keys as far as this node knows.
+    pub(crate) fn may_evict(&self) -> bool {
+        self.eviction() != Eviction::None && !self.evictor.is_stuck()
+    }
+
+    /// The live data that a write has to fit beside. `None` if the home node will make room for it.
+    pub(crate) fn occupied(&self, is_home: bool) -> Option<u64> {
+        let memory = self.own();
+        // Other nodes do not know whether it finds keys to evict.
+        let is_likely =
+            || !memory.has_reached(if self.eviction().is_volatile() { 100 } else { 125 });
+        let makes_room = self.may_evict() && (is_home || is_likely());
+        (!makes_room).then_some(memory.live)
+    }
+
+    /// A client of this node has read a key. If another node evicts, it is told of that a moment later.
+    pub(crate) fn note_read(
+        &self,
+        record: &Record,
+        now: Timestamp,
+        is_home: impl FnOnce() -> bool,
+    ) {
+        let before = record.usage();
+        record.note_use(now);
+        if record.usage() != before && self.eviction() != Eviction::None && !is_home() {
+            let (keys, bytes) = &mut *self.read.lock();
+            if *bytes < MAX_READ_BYTES {
+                *bytes += record.key().len() + 8;
+                keys.push(Key::of_record(record));
+            }
+        }
+    }
+
+    pub(crate) fn count(&self, Lookups { hits, misses }: Lookups) {
+        for (all, more) in self.lookups.iter().zip([hits, misses]).filter(|(_, more)| *more > 0) {
+            all.fetch_add(more, Ordering::Relaxed);
+        }
+    }
+
+    /// All that were [counted](Self::count) since the start.
+    pub(crate) fn lookups(&self) -> Lookups {
+        let [hits, misses] = self.lookups.each_ref().map(|all| all.load(Ordering::Relaxed));
+        Lookups { hits, misses }
+    }
+
+    /// A write was refused.
+    pub(crate) fn note_refusal(&self) {
+        self.troubles.lock().refused = Some(Instant::now());
+    }
+
+    /// How many requests were held up since the start.
+    pub(crate) fn delayed(&self) -> u64 {
+        self.delayed.load(Ordering::Relaxed)
+    }
+
+    /// What operators are told.
+    pub(crate) fn state(&self) -> MemoryState {
+        let Troubles { refused, delayed } = *self.troubles.lock();
+        let [has_refused, has_delayed] =
+            [refused, delayed].map(|at| at.is_some_and(|at| at.elapsed() < REMEMBERED_FOR));
+        self.own().state(self.may_evict(), has_refused, has_delayed)
+    }
+}
+
+impl WritePath {
+    /// Reports the state of the memory, and evicts for writes that do not pass the home node. Runs for as long as the node does.
+    pub(crate) async fn run_memory_guard(self: Arc<Self>) {
+        let (guard, mut reported) = (&self.memory, MemoryState::Ok);
+        loop {
+            let evicts = guard.eviction() != Eviction::None;
+            let [short, long] = INTERVALS;
+            timeout(if evicts { short } else { long }, guard.over.notified()).await.ok();
+            let view = self.members.view();
+            self.members.announce_limit(self.live.limits().max_memory);
+            let limits = view.peers().map(|it| self.members.peer_states().limit_of(it.id));
+            guard.least_limit.store(limits.min().unwrap_or(u64::MAX), Ordering::Relaxed);
+            let (state, (read, _)) = (guard.state(), std::mem::take(&mut *guard.read.lock()));
+            if state != std::mem::replace(&mut reported, state) {
+                report(state, guard.own());
+            }
+            let home = self.role.view().home;
+            match home.filter(|_| evicts) {
+                Some(home) if home.node == self.mail.me && guard.shared().excess() > 0 => {
+                    let deadline =
+                        self.state.long_runs.deadline(Instant::now() + self.role.timeout);
+                    let (command, quorum) = (Command::Wait, QuorumSpec::ONE);
+                    let request =
+                        Request { command, quorum, deadline, trace: None, is_local: false };
+                    self.run_here(&request, home.term).await.ok();
+                }
+                Some(home) if home.node != self.mail.me && !read.is_empty() => {
+                    self.mail.send(home.node, Lane::Reads, Message::Read(read));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Clients of another node have read these keys.
+    pub(crate) fn note_reads_elsewhere(&self, keys: &[Key]) {
+        let now = self.replica.hlc.now();
+        keys.iter()
+            .filter_map(|key| self.replica.store().record(key))
+            .for_each(|it| it.note_use(now));
+    }
+}
+
+fn report(state: MemoryState, MemoryUse { limit, live, garbage }: MemoryUse) {
+    if let Some(advice) = state.advice() {
+        tracing::warn!(max_memory = limit, live, garbage, "{advice}");
+    } else {
+        tracing::info!(max_memory = limit, live, garbage, "memory has room again");
+    }
+}
