@@ -146,7 +146,7 @@ impl Entry {
 }
 
 /// See [`KeyedEntry::effective_time`].
-pub(super) fn effective_time(key: &Key, entry: &Entry) -> Timestamp {
+pub fn effective_time(key: &Key, entry: &Entry) -> Timestamp {
     let share = key.share().filter(|_| !entry.is_tombstone());
     share.map_or(entry.version.timestamp, |share| share.begun)
 }

@@ -55,13 +55,13 @@ impl Eviction {
     }
 
     /// The keys to evict from a sample, the first one last.
-    pub fn victims(self, sample: &[(KeyHash, Record)], now: Timestamp) -> Vec<&Record> {
+    pub fn victims(self, sample: &[(KeyHash, Record)], now: Timestamp) -> Vec<&(KeyHash, Record)> {
         let of_clients = sample.iter().filter(|(_, it)| split_database(it.key()).0 < DATABASES);
         let mut ranked: Vec<_> =
-            of_clients.filter_map(|(hash, it)| Some((self.rank(*hash, it, now)?, it))).collect();
+            of_clients.filter_map(|it| Some((self.rank(it.0, &it.1, now)?, it))).collect();
         ranked.sort_unstable_by_key(|(rank, _)| *rank);
         let spared = ranked.len() - ranked.len().div_ceil(5);
-        ranked.into_iter().skip(spared).map(|(_, record)| record).collect()
+        ranked.into_iter().skip(spared).map(|(_, victim)| victim).collect()
     }
 
     /// How much a key deserves to be evicted now. `None` if it must stay, or does not live.

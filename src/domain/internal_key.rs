@@ -19,6 +19,11 @@ pub enum InternalKey {
 }
 
 impl InternalKey {
+    /// The flush marks of all databases.
+    pub fn flushes() -> impl Iterator<Item = Self> {
+        (0..DATABASES).map(Self::Flush)
+    }
+
     /// The key.
     pub fn key(self) -> Key {
         let name = match self {
@@ -59,8 +64,8 @@ mod tests {
 
     #[test]
     fn they_are_in_no_database_and_clients_cannot_name_them() {
-        let flushes = (0..DATABASES).map(InternalKey::Flush);
-        for internal in flushes.chain([InternalKey::Eviction, InternalKey::Evicted]) {
+        for internal in InternalKey::flushes().chain([InternalKey::Eviction, InternalKey::Evicted])
+        {
             let key = internal.key();
             assert_eq!(InternalKey::of(key.as_bytes()), Some(internal));
             assert_eq!(split_database(key.as_bytes()).0, DATABASES);

@@ -77,7 +77,7 @@ pub use digest::{
     BUCKETS, Bucket, BucketSet, Digest, DigestLevel, Fingerprint, GROUP_BUCKETS, GROUPS, Group,
     KeyHash, PARTITION_BUCKETS, SLICES,
 };
-pub use entry::{Content, Entry, KeyedEntry, Part};
+pub use entry::{Content, Entry, KeyedEntry, Part, effective_time};
 pub use eviction::{Eviction, UnknownEviction, Usage};
 pub use expiry_queue::ExpiryQueue;
 pub use forget_member::{CannotForget, Forgotten};

@@ -23,7 +23,7 @@ impl Arrival {
             // This node has lost the value.
             Some(held) if held.version == write.entry.version => Self::New,
             // Nobody has removed this counter, or the share would be gone.
-            Some(_) if write.key.share().is_some() => Self::New,
+            Some(_) if write.key.share().is_some() && !write.entry.is_tombstone() => Self::New,
             // It may belong to a key that was removed so long ago that the tombstone is gone.
             _ => refused.map_or(Self::New, Self::Superseded),
         }

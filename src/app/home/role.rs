@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::app::write::write_path::{Failure, WritePath};
 use crate::domain::{
-    Health, Home, HomeRole, NodeId, Phase, Placement, Reason, RoleAction, RoleMessage, Situation,
-    Timestamp,
+    Eviction, Health, Home, HomeRole, NodeId, Phase, Placement, Reason, RoleAction, RoleMessage,
+    Situation, Timestamp,
 };
 use crate::ports::{ClientError, FailoverError, Lane, Message, Relay, Request, Response};
 
@@ -196,7 +196,9 @@ impl WritePath {
     fn health(&self) -> Health {
         let (log, timeout) = (&self.replica.log_health, self.role.timeout);
         let (waited, memory) = (log.waited(), self.memory.own());
-        let has_reached = |percent| memory.has_reached(percent) && !self.memory.may_evict();
+        // A cache evicts down to the smallest limit, so no other member has more room.
+        let has_reached =
+            |percent| memory.has_reached(percent) && self.memory.eviction() == Eviction::None;
         if waited >= timeout * 9 / 10 || log.has_failed_within(timeout) || self.replica.is_full() {
             Health::Bad(Reason::Disk)
         } else if has_reached(99) {

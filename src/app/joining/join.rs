@@ -17,7 +17,7 @@ use crate::app::membership::members::Members;
 use crate::app::repair::anti_entropy::{AntiEntropy, Compared, DifferenceCheck};
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::lifecycle::{Lifecycle, LifecycleStage};
-use crate::domain::{Contact, Member, NodeId, Phase, RoundSummary, Start};
+use crate::domain::{Contact, InternalKey, Member, NodeId, Phase, RoundSummary, Start};
 use crate::ports::{LogError, Peer};
 
 use super::announcer::Announcer;
@@ -101,6 +101,11 @@ impl Joining {
                 self.start = Start::Join;
                 continue;
             }
+            if self.members.is_from_other_cluster()
+                && rejoins.has_changed().is_ok_and(|changed| changed)
+            {
+                continue;
+            }
             if self.has_unacquainted_members(&round) {
                 tokio::time::sleep(backoff).await;
                 backoff = BACKOFF_MAX.min(backoff * 2);
@@ -129,7 +134,9 @@ impl Joining {
     /// Drops what only applied among the members that this node was with before.
     async fn start_anew(&self) -> Result<(), LogError> {
         if self.members.is_from_other_cluster() {
-            self.replica.drop_flush_marks().await?;
+            self.replica
+                .drop_internal_keys(InternalKey::flushes().chain([InternalKey::Eviction]))
+                .await?;
             self.members.set_from_other_cluster(false);
         }
         self.replica.uncertify().await

@@ -45,7 +45,7 @@ pub(crate) struct Members {
     horizon: Arc<Horizon>,
     /// Whether the node announces its horizon. It does not before it knows in which cluster it is.
     announces_horizon: AtomicBool,
-    /// Whether the data of this node may have flush marks of another cluster than that of its members.
+    /// Whether the data of this node may have flush marks or settings of another cluster than that of its members.
     is_from_other_cluster: AtomicBool,
     /// The `max_memory` that this node announces, or 0.
     limit: AtomicU64,
@@ -151,7 +151,7 @@ impl Members {
         }
     }
 
-    /// Whether this node may have flush marks of another cluster. Then it must not send its data.
+    /// Whether this node may have flush marks or settings of another cluster. Then it must not send its data.
     pub(crate) fn is_from_other_cluster(&self) -> bool {
         self.is_from_other_cluster.load(Ordering::Acquire)
     }

@@ -13,8 +13,8 @@ use crate::app::replica::keyspace::Keyspace;
 use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::write::write_path::{Request, WritePath};
 use crate::domain::{
-    Eviction, Key, MemoryState, MemoryUse, Pressure, QuorumSpec, Record, Throttle, Timestamp,
-    has_majority_up,
+    Eviction, Key, Liveness, Member, MemoryState, MemoryUse, Phase, Pressure, QuorumSpec, Record,
+    Throttle, Timestamp, has_majority_up,
 };
 use crate::ports::{ClientError, Command, Lane, Lookups, Message};
 
@@ -41,7 +41,7 @@ pub(crate) struct MemoryGuard {
     live: Arc<LiveSettings>,
     members: Arc<Members>,
     pub(crate) evictor: Evictor,
-    /// The smallest `max_memory` of the other members.
+    /// The smallest `max_memory` of the other members that are up.
     least_limit: AtomicU64,
     throttle: Mutex<Throttle>,
     began: Instant,
@@ -133,22 +133,17 @@ impl MemoryGuard {
     pub(crate) fn check_garbage(&self) -> Result<(), ClientError> {
         match self.own() {
             memory if !memory.is_clogged() => Ok(()),
-            _ if self.can_drop_garbage() => {
+            _ if has_majority_up(&self.members.view()) => {
                 Err(ClientError::Overloaded("tombstones fill the memory"))
             }
             memory => Err(ClientError::MemoryFull { max_memory: memory.limit }),
         }
     }
 
-    /// Whether the members that are up can drop tombstones, at the latest after they have given up the others.
-    fn can_drop_garbage(&self) -> bool {
-        has_majority_up(&self.members.view()) && self.members.is_complete()
-    }
-
     fn admits(&self) -> bool {
         let memory = self.shared();
         // Plain writes do not pass the home node, and can be faster than its evictions.
-        if memory.has_reached(100) && self.may_evict() && !self.eviction().is_volatile() {
+        if memory.has_reached(100) && self.may_evict() {
             self.over.notify_one();
             return false;
         }
@@ -163,7 +158,7 @@ impl MemoryGuard {
     pub(crate) async fn wait_while_overflowing(&self, is_over: impl Fn() -> bool) -> bool {
         let mut since = None;
         while self.shared().pressure() == Pressure::Overflowing
-            && self.can_drop_garbage()
+            && has_majority_up(&self.members.view())
             && since.get_or_insert_with(Instant::now).elapsed() < MAX_STOP
             && !is_over()
         {
@@ -174,7 +169,7 @@ impl MemoryGuard {
         since.is_some()
     }
 
-    /// Whether eviction is on, and has found keys as far as this node knows.
+    /// Whether eviction is on, and can be expected to find keys.
     pub(crate) fn may_evict(&self) -> bool {
         self.eviction() != Eviction::None && !self.evictor.is_stuck()
     }
@@ -182,10 +177,7 @@ impl MemoryGuard {
     /// The live data that a write has to fit beside. `None` if the home node will make room for it.
     pub(crate) fn occupied(&self, is_home: bool) -> Option<u64> {
         let memory = self.own();
-        // Other nodes do not know whether it finds keys to evict.
-        let is_likely =
-            || !memory.has_reached(if self.eviction().is_volatile() { 100 } else { 125 });
-        let makes_room = self.may_evict() && (is_home || is_likely());
+        let makes_room = self.may_evict() && (is_home || !memory.has_reached(125));
         (!makes_room).then_some(memory.live)
     }
 
@@ -248,13 +240,20 @@ impl WritePath {
             timeout(if evicts { short } else { long }, guard.over.notified()).await.ok();
             let view = self.members.view();
             self.members.announce_limit(self.live.limits().max_memory);
-            let limits = view.peers().map(|it| self.members.peer_states().limit_of(it.id));
+            let is_up =
+                |it: &&Member| it.phase == Phase::Joined && view.liveness(it.id) != Liveness::Down;
+            let limits =
+                view.peers().filter(is_up).map(|it| self.members.peer_states().limit_of(it.id));
             guard.least_limit.store(limits.min().unwrap_or(u64::MAX), Ordering::Relaxed);
             let (state, (read, _)) = (guard.state(), std::mem::take(&mut *guard.read.lock()));
             if state != std::mem::replace(&mut reported, state) {
                 report(state, guard.own());
             }
             let home = self.role.view().home;
+            if home.is_none_or(|home| home.node != self.mail.me) {
+                // Only the home node knows whether there are keys that expire.
+                guard.evictor.set_stuck(guard.eviction().is_volatile());
+            }
             match home.filter(|_| evicts) {
                 Some(home) if home.node == self.mail.me && guard.shared().excess() > 0 => {
                     let deadline =

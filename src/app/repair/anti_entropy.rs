@@ -165,6 +165,11 @@ impl AntiEntropy {
         first: DifferenceCheck,
     ) -> Result<Compared, PeerError> {
         let _turn = self.comparing.lock().await;
+        if self.members.is_from_other_cluster() {
+            return Err(PeerError::Rejected(
+                "this node has not left its former cluster yet".into(),
+            ));
+        }
         let generation = self.members.view().get(peer.id).map(|member| member.generation);
         let peer_horizon = self.peer_horizon(peer.id);
         let result = self.rounds(peer, first, peer_horizon).await;
@@ -364,9 +369,6 @@ impl AntiEntropy {
     /// Returns whether every comparison succeeded.
     async fn compare_with_all_due(&self) -> bool {
         let view = self.members.view();
-        if self.members.is_from_other_cluster() {
-            return false;
-        }
         let due = std::mem::take(&mut *self.due.lock());
         let mut all_well = true;
         for id in due {

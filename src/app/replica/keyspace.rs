@@ -142,8 +142,10 @@ impl Keyspace {
 
     /// All that is held of the key that this belongs to.
     pub fn record(&self, key: &Key) -> Option<Record> {
+        // In this order, because the sweep may end in between.
+        let mark = self.mark_of(key.as_bytes()).and_then(FlushMark::unswept);
         let record = self.store.read(KeyHash::of_bytes(key.as_bytes()), key.as_bytes())?;
-        Some(self.without_flushed(&record).unwrap_or(record))
+        Some(mark.and_then(|mark| record.flushed(mark)).unwrap_or(record))
     }
 
     fn mark_of(&self, key: &[u8]) -> Option<&FlushMark> {
@@ -170,8 +172,17 @@ impl Keyspace {
         mark.max(removal).is_some_and(|removal| timestamp < removal.timestamp)
     }
 
-    /// The live elements or keys that a floor or a flush mark would remove. For a mark, this costs a scan of all keys.
-    pub(crate) fn covered_by(&self, write: &KeyedEntry) -> KeyList {
+    /// A floor or a flush mark as hooks see it: a tombstone for each live element or key that it would remove now. For a mark,
+    /// this costs a scan of all keys.
+    pub(crate) fn covered_by(
+        &self,
+        write: &KeyedEntry,
+    ) -> impl Iterator<Item = KeyedEntry> + use<> {
+        let version = write.entry.version;
+        self.keys_covered_by(write).map(move |key| KeyedEntry::new(key, Entry::tombstone(version)))
+    }
+
+    fn keys_covered_by(&self, write: &KeyedEntry) -> KeyList {
         let written = write.entry.version.timestamp;
         if let Some(floor) = Floor::of(write) {
             let record = self.record(&write.key);
@@ -208,9 +219,13 @@ impl Keyspace {
         self.read(key).own
     }
 
-    /// See [`Record::view`].
+    /// See [`Record::view`]. A flush mark shows as a tombstone of the key, so that it wins over the copy of a replica that lacks it.
     pub fn view(&self, target: &ReadTarget) -> KeyState {
-        self.record(target.key()).map(|record| record.view(target)).unwrap_or_default()
+        let mark = self.mark_of(target.key().as_bytes()).and_then(FlushMark::version);
+        let mut state =
+            self.record(target.key()).map(|record| record.view(target)).unwrap_or_default();
+        state.own = state.own.or_else(|| mark.map(Entry::tombstone));
+        state
     }
 
     /// Changes the record of the key that this belongs to, atomically.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::app::hooks::chain::Resumption;
-use crate::domain::{Entry, InternalKey, Key, KeyChange, KeyedEntry, Merged, NodeId, Timestamp};
+use crate::domain::{InternalKey, Key, KeyChange, KeyedEntry, Merged, NodeId, Timestamp};
 use crate::ports::{LogRecord, ReplayVisitor};
 
 use super::fence::Horizon;
@@ -73,9 +73,7 @@ impl LogReplay {
         });
         if let (Merged::Applied { .. }, Some((_, resumption))) = (merged, told) {
             match covered {
-                Some(keys) => keys.for_each(|key| {
-                    resumption.tell(&KeyedEntry::new(key, Entry::tombstone(version)));
-                }),
+                Some(removals) => removals.for_each(|removal| resumption.tell(&removal)),
                 None if write.key.is_internal() => {}
                 None => resumption.tell(write),
             }

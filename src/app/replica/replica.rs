@@ -18,9 +18,9 @@ use crate::app::runtime::lifecycle::Lifecycle;
 use crate::app::runtime::store_scans::StoreScans;
 use crate::app::watching::feed::ChangeFeed;
 use crate::domain::{
-    Arrival, ClockError, Cursor, DATABASES, Entry, Floor, InternalKey, Key, KeyChange, KeyHash,
-    KeyList, KeyPage, KeyState, KeyType, KeyedEntry, Life, Merged, NodeId, Part, ReadTarget,
-    ShareId, Timestamp, Value, Version,
+    Arrival, ClockError, Cursor, Entry, Floor, InternalKey, Key, KeyChange, KeyHash, KeyPage,
+    KeyState, KeyType, KeyedEntry, Life, Merged, NodeId, Part, ReadTarget, ShareId, Timestamp,
+    Value, Version, effective_time,
 };
 use crate::ports::{
     ApplyError, Clock, LogError, LogRecord, OpKind, OpLog, Origin, Refusal, Replayed, WriteReply,
@@ -351,9 +351,10 @@ impl Replica {
 
     /// Whether an entry of another node belongs to a key that was removed and whose tombstone was dropped.
     pub(crate) fn is_resurrected(&self, key: &Key, theirs: &Entry) -> bool {
-        let is_same = |held: &Entry| key.share().is_some() || held.version == theirs.version;
-        let theirs_at = KeyedEntry::new(key.clone(), theirs.clone()).effective_time();
-        self.fence.refuses(theirs_at).is_some()
+        let is_same = |held: &Entry| {
+            (key.share().is_some() && !theirs.is_tombstone()) || held.version == theirs.version
+        };
+        self.fence.refuses(effective_time(key, theirs)).is_some()
             && !self.read(key).get(theirs.part()).is_some_and(is_same)
     }
 
@@ -434,9 +435,13 @@ impl Replica {
     }
 
     /// Tells hooks and watchers of a floor or a flush mark. To them, it is a removal of each element or key that it covers.
-    fn report_covered(&self, write: &KeyedEntry, covered: Option<KeyList>, origin: Origin) {
-        for key in covered.into_iter().flatten() {
-            let removal = KeyedEntry::new(key, Entry::tombstone(write.entry.version));
+    fn report_covered(
+        &self,
+        write: &KeyedEntry,
+        covered: Option<impl Iterator<Item = KeyedEntry>>,
+        origin: Origin,
+    ) {
+        for removal in covered.into_iter().flatten() {
             self.hooks.after_write(&removal, origin, || None);
             if removal.key.is_part() {
                 self.feed.note(&removal.key, || false);
@@ -455,7 +460,7 @@ impl Replica {
             let began = Instant::now();
             self.scans.run(&self.store, Keyspace::sweep).await;
             if knows_nobody()
-                && let Err(error) = self.drop_flush_marks().await
+                && let Err(error) = self.drop_internal_keys(InternalKey::flushes()).await
             {
                 tracing::warn!(%error, "flush marks not dropped");
             }
@@ -464,12 +469,15 @@ impl Replica {
         }
     }
 
-    /// Removes the flush marks, durably. Those of one cluster must not remove the keys of another one.
-    pub(crate) async fn drop_flush_marks(&self) -> Result<(), LogError> {
-        let keys = (0..DATABASES).map(|database| InternalKey::Flush(database).key());
-        let marks: Vec<_> =
+    /// Removes internal keys from this node, durably. Those of one cluster must not flush or evict the keys of another one.
+    pub(crate) async fn drop_internal_keys(
+        &self,
+        keys: impl Iterator<Item = InternalKey>,
+    ) -> Result<(), LogError> {
+        let keys = keys.map(InternalKey::key);
+        let held: Vec<_> =
             keys.filter_map(|key| Some((key.clone(), self.store.get(&key)?.version))).collect();
-        if marks.is_empty() { Ok(()) } else { self.expunge(&marks).await }
+        if held.is_empty() { Ok(()) } else { self.expunge(&held).await }
     }
 
     /// Tells hooks and watchers of an entry that is new here.

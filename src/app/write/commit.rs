@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::domain::{Entry, HomeRole, KeyedEntry, Placement, TraceContext};
+use crate::domain::{HomeRole, Placement, TraceContext};
 use crate::ports::{ApplyError, ClientError, CommandResult, Commit, LogError, Origin, WriteReply};
 
 use super::execute::Batch;
@@ -69,9 +69,8 @@ impl WritePath {
         {
             let mut writes = Vec::new();
             for write in batch.entries.get(range.clone()).unwrap_or_default() {
-                let removal = |key| KeyedEntry::new(key, Entry::tombstone(write.entry.version));
                 if write.covers_others() {
-                    writes.extend(self.replica.store().covered_by(write).map(removal));
+                    writes.extend(self.replica.store().covered_by(write));
                 } else {
                     writes.push(write.clone());
                 }

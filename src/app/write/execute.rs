@@ -99,13 +99,9 @@ impl WritePath {
         let max_reply_bytes = if is_only_node { usize::MAX } else { Packet::MAX_BYTES };
 
         let mut data = StoreTransaction::new(self, Some(locks));
-        let is_asked = || jobs.iter().any(|job| matches!(job.request.command, Command::Wait));
-        let is_over_limit = term > 0 && may_run.is_ok() && data.evict(is_asked());
-        // Then the evictions are a batch of their own, unless a command has used half of its time.
-        let has_time = |job: &Arc<Job>| {
-            job.request.deadline.at > Instant::now() + self.live.limits().request_timeout / 2
-        };
-        let limit = if is_over_limit && jobs.iter().all(has_time) { 0 } else { limit };
+        if term > 0 && may_run.is_ok() {
+            data.evict(jobs.iter().any(|job| matches!(job.request.command, Command::Wait)));
+        }
         let (evicted, evicted_bytes) = (data.written.len(), data.written_bytes.1);
         let (mut done, mut refused) = (Vec::with_capacity(jobs.len().min(limit)), Vec::new());
         while done.len() < limit
@@ -216,6 +212,10 @@ fn write(
     if key.is_part() {
         data.check_type(key, content.value().map(KeyType::of_member))?;
     }
+    let is_element =
+        key.is_part() && content.value().is_some_and(|it| it.kind() == ValueKind::Element);
+    let position = is_element.then(|| data.free_position(key));
+    let key = position.as_ref().unwrap_or(key);
     // What a plain removal has removed, the replicas say.
     let found = condition.and_then(|_| data.get(key));
     let is_met = condition.is_none_or(|condition| match condition {
@@ -228,12 +228,7 @@ fn write(
         return Err(Refusal::ConditionFailed.into());
     }
     if let Content::Live(value) = content {
-        if key.is_part() && value.kind() == ValueKind::Element {
-            let position = data.free_position(key);
-            data.set(&position, value.clone())?;
-        } else {
-            data.set(key, value.clone())?;
-        }
+        data.set(key, value.clone())?;
         (answer.value, answer.expires) = (Some(value.clone()), value.until());
     } else {
         data.remove(key);

@@ -49,7 +49,7 @@ pub(super) struct StoreTransaction<'a, 'l> {
     begun: usize,
     /// The memory that it will take, and the length of its keys and values.
     pub(super) written_bytes: (u64, u64),
-    /// Whether the home node runs it, and whether it has flushed a database. Either may make room for what it writes.
+    /// Whether the home node runs it, and whether it has flushed all keys. Either may make room for what it writes.
     is_home: bool,
     has_flushed: bool,
     pub(super) messages: Vec<Bytes>,
@@ -91,26 +91,25 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
     }
 
     /// Evicts keys if the live data takes too much memory. The home node calls this before the first command. After a failure, it
-    /// only tries again if it is `asked`. Returns whether it should evict more before anything is written.
-    pub(super) fn evict(&mut self, is_asked: bool) -> bool {
+    /// only tries again if it is `asked`.
+    pub(super) fn evict(&mut self, is_asked: bool) {
         self.is_home = true;
         let (guard, store) = (&self.path.memory, self.replica.store());
         let policy = guard.eviction();
         // A full disk would refuse the count, and with it the removals of clients.
         if policy == Eviction::None || self.replica.is_full() {
-            return false;
+            return;
         }
-        let memory = guard.shared();
-        let excess = memory.excess();
+        let excess = guard.shared().excess();
         if excess == 0 {
-            guard.evictor.note_done();
+            guard.evictor.set_stuck(false);
         }
         // The lock of the count keeps other threads from evicting for the same excess.
         if excess == 0
             || (guard.evictor.is_stuck() && !is_asked)
             || !self.try_lock(&InternalKey::Evicted.key())
         {
-            return false;
+            return;
         }
         let rules = &self.path.hooks.own().policy;
         let count = guard.evictor.choose(store, (policy, self.now), excess, |key| {
@@ -126,7 +125,6 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
             self.increment(&InternalKey::Evicted.key(), count.into()).ok();
         }
         self.end_command();
-        count > 0 && memory.has_reached(100)
     }
 
     /// Ends a command. The next one sees what it has written. Returns the range of its entries, and the keys that it has read and
@@ -264,7 +262,8 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
     fn check_memory(&self, fits: impl Fn(u64) -> bool) -> Result<(), ClientError> {
         let Some(max_memory) = self.limits.max_memory.as_bytes() else { return Ok(()) };
         let fits = || {
-            let occupied = self.path.memory.occupied(self.is_home).filter(|_| !self.has_flushed);
+            let occupied = self.path.memory.occupied(self.is_home);
+            let occupied = occupied.map(|live| if self.has_flushed { 0 } else { live });
             fits(occupied.map_or(0, |live| live.saturating_add(self.written_bytes.0)))
         };
         if fits() {
@@ -476,10 +475,12 @@ impl Transaction for StoreTransaction<'_, '_> {
             self.write(InternalKey::Flush(database).key(), Content::Tombstone);
             if let Some(mark) = self.written.last().filter(|_| has_rules) {
                 let covered = self.replica.store().covered_by(mark);
-                covered.for_each(|key| self.note_write(OpKind::Remove, &key, None));
+                covered.for_each(|removal| self.note_write(OpKind::Remove, &removal.key, None));
             }
         }
-        self.has_flushed = true;
+        let store = self.replica.store();
+        self.has_flushed |= self.veto.is_none()
+            && database.is_none_or(|only| store.keys_of(only) == store.stats().keys);
     }
 
     fn increment(&mut self, cell: &Key, by: i64) -> Result<i64, ClientError> {

@@ -13,9 +13,9 @@ use lally::app::Keyspace;
 use lally::domain::data::sorted_set::SortedSet;
 use lally::domain::data::work;
 use lally::domain::{
-    BUCKETS, Bucket, BucketSet, Cursor, Digest, Entry, Fingerprint, Key, KeyChange, KeyHash,
-    KeyState, KeyType, KeyedEntry, Merged, NodeId, Part, Partition, ReadTarget, Score, ShareId,
-    StoreStats, Timestamp, Value, Version,
+    BUCKETS, Bucket, BucketSet, Cursor, Digest, Entry, Fingerprint, InternalKey, Key, KeyChange,
+    KeyHash, KeyState, KeyType, KeyedEntry, Merged, NodeId, Part, Partition, ReadTarget, Score,
+    ShareId, StoreStats, Timestamp, Value, Version,
 };
 use lally::ports::store_contract;
 use rand::rngs::StdRng;
@@ -99,6 +99,29 @@ fn a_damaged_digest_is_repaired_in_its_partition_alone() {
     assert_eq!(store.recount([Partition::of(b"key-1")].into_iter()), 1);
     assert_eq!([(); 2].map(|()| store.recount(Partition::all())), [1, 0]);
     assert_holds(&store, &Model::of(&writes));
+}
+
+#[test]
+fn a_flush_mark_covers_what_is_older_before_the_sweep_and_in_quorum_reads() {
+    let write =
+        |name, time| KeyedEntry::new(key(name), Entry::live(version(time), Value::new("v")));
+    let mark = KeyedEntry::new(InternalKey::Flush(0).key(), Entry::tombstone(version(5)));
+    let (flushed, stale, old) = (keyspace(), keyspace(), ReadTarget::from(key("old")));
+    for store in [&flushed, &stale] {
+        store.merge(&write("old", 1));
+    }
+    flushed.merge(&mark);
+    flushed.merge(&write("new", 6));
+    for _ in 0..2 {
+        assert!(matches!(flushed.merge(&write("late", 4)), Merged::Superseded { .. }));
+        assert_eq!((flushed.get(&key("old")), flushed.stats().keys), (None, 1));
+        assert_eq!(stale.view(&old).merge(flushed.view(&old)).live(|| at(9)), None);
+        flushed.sweep();
+    }
+    stale.merge(&write("new", 6));
+    stale.merge(&mark);
+    stale.sweep();
+    assert_eq!((stale.digest(), stale.stats()), (flushed.digest(), flushed.stats()));
 }
 
 #[test]

@@ -194,6 +194,10 @@ fn a_cache_evicts_what_is_not_read_on_one_node_and_on_three() {
             });
             run(&nodes, (0..20).map(|number| format!("SET k{round}:{number} {value}")));
         }
+        // The home node makes room after the last write.
+        eventually("eviction has ended", PATIENCE, || {
+            is(nodes.iter().all(|it| info(it, "used_memory_dataset") <= LIMIT / 100 * 80), "more")
+        });
         ring::wait_equal(&nodes);
         for node in &nodes {
             assert_eq!(info(node, "evicted_keys") + node.holdings().1, 602);
@@ -214,6 +218,17 @@ fn a_full_node_says_so_until_a_policy_is_set_which_all_nodes_keep() {
     let status = Setup::new().run_command(["status", "--addr", &nodes[1].http().to_string()]);
     assert!(status.stdout.contains("warning: memory is full"), "{}", status.stdout);
     assert!(nodes[1].client().ask("GET", "/metrics").body.contains("\nlally_memory_full 1\n"));
+    client
+        .send_bytes(
+            format!("SELECT 9\r\nMULTI\r\nFLUSHDB\r\nSET more {value}\r\nEXEC\r\nSELECT 0\r\n")
+                .as_bytes(),
+        )
+        .unwrap();
+    let replies: Vec<_> = (0..6).map(|_| client.read().unwrap()).collect();
+    assert!(
+        format!("{:?}", replies[4]).contains("OOM"),
+        "a flush of nothing makes no room: {replies:?}"
+    );
     client.call("CONFIG SET maxmemory-policy lru").refused("ERR CONFIG SET failed");
     assert_eq!(client.call("CONFIG SET maxmemory-policy volatile-lru"), Reply::text("OK"));
     client.call(&format!("SET more {value}")).refused("OOM");
@@ -265,12 +280,15 @@ fn a_node_that_was_flushed_before_it_joins_removes_no_keys_of_the_cluster() {
         let nodes = start(size, &[]);
         run(&nodes, once("SET precious v".to_owned()));
         let mut others = start(joining, &[]);
-        run(&others, once("FLUSHALL".to_owned()));
+        run(&others, ["FLUSHALL", "CONFIG SET maxmemory-policy allkeys-lru"].map(String::from));
         others[0].kill9();
         others[0].restart_as(|setup| setup.seed(nodes[0].grpc()));
         ring::wait_joined(nodes.iter().chain(&others));
         ring::wait_equal(nodes.iter().chain(&others));
         assert_eq!(connect(&others[0]).call("GET precious"), Reply::text("v"));
+        // Of two single nodes, either may give in.
+        let policy = connect(&nodes[0]).call("CONFIG GET maxmemory-policy");
+        assert!(size == 1 || format!("{policy:?}").contains("noeviction"), "{policy:?}");
     }
 }
 
@@ -282,6 +300,6 @@ fn large_values_push_many_small_keys_out_of_a_cache() {
     nodes[0].client().add("over HTTP", &value).succeeded();
     for number in 0..10 {
         assert_eq!(client.call(&format!("SET large{number} {value}")), Reply::text("OK"));
-        assert!(info(&nodes[0], "used_memory_dataset") < 2 * LIMIT);
+        assert!(info(&nodes[0], "used_memory_dataset") < LIMIT + 330_000);
     }
 }

@@ -245,3 +245,11 @@ fn an_import_does_not_make_up_for_a_lost_log() {
     wait_value(&nodes[1], "k", Some("v"));
     wait_value(&nodes[0], "imported", Some("v"));
 }
+
+#[test]
+fn a_flush_is_only_imported_into_a_new_node() {
+    let (setup, flush) = (Setup::new(), tombstone("\0lally\0flush/0", "2026-01-02T00:00:00Z"));
+    fs::create_dir(setup.data_dir()).unwrap();
+    assert_eq!(import(&setup, &flush).code, Some(0));
+    import(&setup, &flush).refused(1, &["contain a flush", "lally export"]);
+}

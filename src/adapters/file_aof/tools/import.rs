@@ -18,7 +18,7 @@ use crate::adapters::file_aof::options::AofOptions;
 use crate::adapters::file_aof::read::owner::read_own;
 use crate::adapters::file_aof::read::reader::End;
 use crate::adapters::file_aof::read::tail::truncate_after_last_record;
-use crate::domain::Timestamp;
+use crate::domain::{InternalKey, Timestamp};
 use crate::ports::{LogError, LogRecord};
 
 /// An import in progress. If it is dropped before [`finish`](Self::finish), nothing was imported.
@@ -96,7 +96,7 @@ impl Import {
     /// Adds a record, or leaves it out.
     ///
     /// # Errors
-    /// If it cannot be written to disk.
+    /// If it cannot be written to disk, or is a flush and the node is not new.
     pub fn add(&mut self, record: &LogRecord) -> Result<(), LogError> {
         let stamp = match record {
             LogRecord::Write(write) => Some(write.entry.version.timestamp),
@@ -112,6 +112,15 @@ impl Import {
         if matches!(record, LogRecord::Horizon(_)) && !self.takes_horizons {
             self.imported.horizons += 1;
             return Ok(());
+        }
+        if let Some(write) =
+            record.as_write().filter(|it| it.key.is_internal() && !self.takes_horizons)
+        {
+            let reason = "the records contain a flush, which would remove the keys of this node, too; \
+                import them into an empty directory, start a node on it, and use `lally export`";
+            // The settings of another cluster are left out.
+            return InternalKey::flushed_by(write)
+                .map_or(Ok(()), |_| Err(LogError::Failed(reason.into())));
         }
         self.record.clear();
         encode(record, self.sequence, self.salt, &mut self.record);
