@@ -90,7 +90,8 @@ async fn writes_that_wait_for_a_log_that_hangs_are_bounded() {
     let tries = (0..300).map(|_| client.add(key("k"), long.clone(), options("1")).now_or_never());
     let refused = tries.flatten().next();
     assert!(matches!(refused, Some(Err(ClientError::Overloaded(_)))), "{refused:?}");
-    assert_eq!(client.stats().queued_writes, 256);
+    // 256 MiB, and each value is rounded up by 64 KiB.
+    assert_eq!(client.stats().queued_writes, 241);
 }
 
 #[tokio::test(start_paused = true)]
