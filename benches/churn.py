@@ -36,7 +36,6 @@ PERIODS = 15  # Rows in the table of memory. The last fifth of them must not exc
 BEFORE, DOWN, AFTER = range(3)
 GIVEN_UP = "no longer waiting for this member"
 MAX_FLUSH_SECONDS, IDLE_SECONDS = 0.1, 8
-MAX_LEFT_BYTES = 40e6  # The allocator keeps about this much, however large the data was.
 
 
 def is_unknown(reply):
@@ -368,7 +367,7 @@ SHAPES = [
 def honest(report, arguments):
     report.text("## Counted and resident memory")
     report.text("One node, in MB above the empty node. `used_memory` must be within a fifth of the resident memory. `FLUSHALL` must reply "
-                f"within {MAX_FLUSH_SECONDS * 1e3:.0f} ms. After {IDLE_SECONDS} idle seconds, at most {MAX_LEFT_BYTES / 1e6:.0f} MB may remain.")
+                f"within {MAX_FLUSH_SECONDS * 1e3:.0f} ms. After {IDLE_SECONDS} idle seconds, at most a fifth of it may remain.")
     report.table("data", "items written", "`used_memory`", "resident", "ratio", "`FLUSHALL`", "resident after it", "holds")
     for name, item_bytes, commands in [shape for shape in SHAPES if any(part in shape[0] for part in arguments.only)]:
         options = ["--max-memory", f"{arguments.megabytes}MiB", "--eviction", "allkeys-lru"] if name == CACHE else ["--tombstone-grace", "1h"]
@@ -390,7 +389,7 @@ def honest(report, arguments):
             seconds = time.monotonic() - begun
             time.sleep(IDLE_SECONDS)
             left = node.resident_bytes() - resident_before
-        holds = abs(used - resident) <= resident / 5 and seconds <= MAX_FLUSH_SECONDS and left <= MAX_LEFT_BYTES
+        holds = abs(used - resident) <= resident / 5 and seconds <= MAX_FLUSH_SECONDS and left <= resident / 5
         report.check(holds, name, f"{count:,}", f"{used / 1e6:.1f}", f"{resident / 1e6:.1f}", f"{used / max(resident, 1):.2f}",
                      f"{seconds * 1e3:,.1f} ms", f"{left / 1e6:.1f}")
 

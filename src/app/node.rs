@@ -377,8 +377,8 @@ impl Node {
         let is_short = move || guard.shared().pressure() >= Pressure::Short;
         self.tasks.spawn_loop(async move { replica.run_expiry(is_short).await });
         let (replica, members) = (Arc::clone(&self.replica), Arc::clone(&self.members));
-        let knows_nobody = move || members.view().others().next().is_none();
-        self.tasks.spawn_loop(async move { replica.run_sweeps(knows_nobody).await });
+        let is_alone = move || members.view().others().next().is_none();
+        self.tasks.spawn_loop(async move { replica.run_sweeps(is_alone).await });
         self.tasks.spawn_loop(Arc::clone(&self.coordinator.writes).run_memory_guard());
         let digest_checker = Arc::clone(&self.coordinator.digest_checker);
         self.tasks.spawn_loop(async move { digest_checker.run().await });

@@ -1,6 +1,6 @@
 //! Eviction: which keys a full cache removes.
 //!
-//! A hand goes round the keys in the order of their hashes. Of the keys that it passes, the fifth with the highest rank goes.
+//! A hand goes round the keys in the order of their hashes. It evicts one in five of the keys that it passes: those that rank highest.
 //! Redis samples five keys for each eviction, too. The rank is the idle time divided by a weight that grows with the number of
 //! uses, as in hyperbolic caching (Blankstein et al., 2017). So keys that are used only once do not push the others out.
 //!
@@ -54,7 +54,7 @@ impl Eviction {
         )
     }
 
-    /// The keys to evict from a sample, the first one last.
+    /// The keys to evict from a sample. Evict them from the end of the list.
     pub fn victims(self, sample: &[(KeyHash, Record)], now: Timestamp) -> Vec<&(KeyHash, Record)> {
         let of_clients = sample.iter().filter(|(_, it)| split_database(it.key()).0 < DATABASES);
         let mut ranked: Vec<_> =

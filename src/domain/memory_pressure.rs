@@ -5,8 +5,13 @@
 
 use std::time::Duration;
 
+use super::Eviction;
+
 /// Eviction keeps the live data below this share of the limit, in percent. The rest is room for the tombstones that it leaves.
 const EVICTION_PERCENT: u64 = 80;
+
+/// Another node refuses writes at this share of the limit, in percent. Up to there it relies on the evictions of the home node.
+const MAX_UNEVICTED_PERCENT: u64 = 125;
 
 /// There is always so much room, in percent of the limit. So a node that is nearly full does not stall for a few tombstones.
 const MIN_ROOM_PERCENT: u64 = 4;
@@ -123,6 +128,20 @@ impl MemoryUse {
         self.garbage > self.room().saturating_add(self.percent(25))
     }
 
+    /// This memory with the `least` limit of the other members, if that is smaller. All members hold the same data. A member that
+    /// cannot hold the live data does not count, unless keys are evicted.
+    #[must_use]
+    pub fn shared(self, least: u64, eviction: Eviction) -> Self {
+        let counts = least < self.limit && (self.live < least || eviction != Eviction::None);
+        if counts { Self { limit: least, ..self } } else { self }
+    }
+
+    /// The live data that a write has to fit beside. `None` if the home node will make room for it.
+    pub fn occupied(self, may_evict: bool, is_home: bool) -> Option<u64> {
+        let makes_room = may_evict && (is_home || !self.has_reached(MAX_UNEVICTED_PERCENT));
+        (!makes_room).then_some(self.live)
+    }
+
     /// Whether the live data has reached this share of the limit.
     pub const fn has_reached(self, percent: u64) -> bool {
         self.live >= self.percent(percent)
@@ -204,6 +223,27 @@ mod tests {
         ] {
             assert_eq!(memory(live, garbage).state(may_evict, has_refused, has_delayed), expected);
         }
+    }
+
+    #[test]
+    fn a_smaller_member_counts_if_it_can_hold_the_data_or_keys_are_evicted() {
+        let evicting = "allkeys-lru".parse().unwrap();
+        for (least, eviction, limit) in [
+            (2_000_000, evicting, 1_000_000),
+            (500_001, Eviction::None, 500_001),
+            (500_000, Eviction::None, 1_000_000),
+            (500_000, evicting, 500_000),
+        ] {
+            assert_eq!(memory(500_000, 0).shared(least, eviction).limit, limit);
+        }
+    }
+
+    #[test]
+    fn other_nodes_rely_on_the_evictions_of_the_home_node_only_up_to_a_point() {
+        assert_eq!(memory(5, 0).occupied(false, true), Some(5));
+        assert_eq!(memory(9_000_000, 0).occupied(true, true), None);
+        assert_eq!(memory(1_249_999, 0).occupied(true, false), None);
+        assert_eq!(memory(1_250_000, 0).occupied(true, false), Some(1_250_000));
     }
 
     #[test]

@@ -159,7 +159,7 @@ pub(super) const KEYS: [KeySpec; 59] = [
         "How long a member may be down before the others drop tombstones without waiting for it",
         "a duration from 1m to 8760h, such as 168h"),
     key!("min_absence", "min-absence", Text, "DURATION", Some("1m"),
-        "The same while tombstones fill the memory; set it to max_absence to always wait that long",
+        "How long to wait for a member that is down while tombstones fill the memory",
         "a duration from 1s to 8760h, such as 1m"),
     key!("worker_threads", "worker-threads", Number, "N", None,
         "Threads that serve requests [default: one less than cores, at least 1]",

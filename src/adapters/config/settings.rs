@@ -108,7 +108,7 @@ pub struct Config {
     pub tombstone_grace: Duration,
     /// How long a member may be down before the others drop tombstones without waiting for it.
     pub max_absence: Duration,
-    /// The same while tombstones fill the memory.
+    /// How long a member that is down is waited for while tombstones fill the memory.
     pub min_absence: Duration,
     /// The number of threads that serve requests.
     pub worker_threads: NonZeroUsize,

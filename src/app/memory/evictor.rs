@@ -17,7 +17,7 @@ const MAX_SAMPLES: usize = 128;
 #[derive(Default)]
 pub(crate) struct Evictor {
     hand: Mutex<Hand>,
-    /// Whether the last attempt has found nothing to evict, or may have on another node.
+    /// Whether the last attempt found nothing to evict. Other nodes than the home node assume so under a volatile policy.
     is_stuck: AtomicBool,
 }
 

@@ -20,8 +20,11 @@ use crate::ports::{ClientError, Command, Lane, Lookups, Message};
 
 use super::evictor::Evictor;
 
-/// How often the memory is looked at: while keys may be evicted, and otherwise.
-const INTERVALS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
+/// How often the memory is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the memory is checked while eviction is on.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often a write that is held up tries again.
 const RETRY_AFTER: Duration = Duration::from_millis(5);
@@ -98,12 +101,9 @@ impl MemoryGuard {
         self.store.memory(self.live.limits().max_memory)
     }
 
-    /// The same with the smallest limit in the cluster, since all members hold the same data. A member that cannot hold the live
-    /// data anyway does not count.
+    /// The memory of this node, [with the smallest limit in the cluster](MemoryUse::shared).
     pub(crate) fn shared(&self) -> MemoryUse {
-        let (own, least) = (self.own(), self.least_limit.load(Ordering::Relaxed));
-        let counts = least < own.limit && (own.live < least || self.eviction() != Eviction::None);
-        if counts { MemoryUse { limit: least, ..own } } else { own }
+        self.own().shared(self.least_limit.load(Ordering::Relaxed), self.eviction())
     }
 
     /// [Delays](Self::delay) a write that needs memory, and then [checks the garbage](Self::check_garbage). Cancel safe.
@@ -174,11 +174,9 @@ impl MemoryGuard {
         self.eviction() != Eviction::None && !self.evictor.is_stuck()
     }
 
-    /// The live data that a write has to fit beside. `None` if the home node will make room for it.
+    /// See [`MemoryUse::occupied`].
     pub(crate) fn occupied(&self, is_home: bool) -> Option<u64> {
-        let memory = self.own();
-        let makes_room = self.may_evict() && (is_home || !memory.has_reached(125));
-        (!makes_room).then_some(memory.live)
+        self.own().occupied(self.may_evict(), is_home)
     }
 
     /// A client of this node has read a key. If another node evicts, it is told of that a moment later.
@@ -236,8 +234,8 @@ impl WritePath {
         let (guard, mut reported) = (&self.memory, MemoryState::Ok);
         loop {
             let evicts = guard.eviction() != Eviction::None;
-            let [short, long] = INTERVALS;
-            timeout(if evicts { short } else { long }, guard.over.notified()).await.ok();
+            let interval = if evicts { EVICTION_INTERVAL } else { CHECK_INTERVAL };
+            timeout(interval, guard.over.notified()).await.ok();
             let view = self.members.view();
             self.members.announce_limit(self.live.limits().max_memory);
             let is_up =

@@ -62,7 +62,7 @@ pub(crate) struct TombstoneGc {
 
 /// What is remembered from one proposal to the next.
 #[derive(Default)]
-struct Memory {
+struct Progress {
     /// Since when members have been down.
     down_since: BTreeMap<NodeId, Instant>,
     /// Those of them that are not waited for.
@@ -80,7 +80,7 @@ impl TombstoneGc {
     pub(crate) async fn run(self, random_seed: u64) {
         let mut random = StdRng::seed_from_u64(random_seed);
         let interval = (self.grace / 10).min(INTERVAL_MAX);
-        let (mut memory, mut due) = (Memory::default(), Instant::now() + interval);
+        let (mut progress, mut due) = (Progress::default(), Instant::now() + interval);
         loop {
             let pause = interval.min(CHECK_INTERVAL).mul_f64(random.random_range(0.75..1.25));
             if self.is_alone() {
@@ -88,12 +88,12 @@ impl TombstoneGc {
             } else {
                 sleep(pause).await;
             }
-            memory.note_absences(&self.members.view());
+            progress.note_absences(&self.members.view());
             let (began, pressure) = (Instant::now(), self.guard.shared().pressure());
             if pressure >= Pressure::Short && self.is_alone() {
                 self.collect_alone().await;
             } else if pressure >= Pressure::Short || began >= due {
-                self.collect(&mut memory, pressure).await;
+                self.collect(&mut progress, pressure).await;
                 let stats = self.replica.store().stats();
                 let seconds = (stats.keys + stats.parts + stats.tombstones) / ENTRIES_PER_SECOND;
                 due = began + interval.max(Duration::from_secs(seconds)).min(INTERVAL_MAX);
@@ -119,31 +119,31 @@ impl TombstoneGc {
             }
         }
         if self.guard.own().garbage > before / 4 * 3 {
-            // Most of it are keys that have expired a moment ago.
+            // Most of the garbage is keys that expired a moment ago.
             sleep(began.elapsed() * 4 + CHECK_INTERVAL / 10).await;
         }
     }
 
-    async fn collect(&self, memory: &mut Memory, pressure: Pressure) {
+    async fn collect(&self, progress: &mut Progress, pressure: Pressure) {
         let view = self.members.view();
         if !is_proposer(&view) {
             return;
         }
-        if let Some(last) = memory.last.take() {
-            memory.last = self.ask(last).await;
+        if let Some(last) = progress.last.take() {
+            progress.last = self.ask(last).await;
         }
         let is_crowded = pressure >= Pressure::Crowded;
         self.report_missing(
             &view,
-            memory,
+            progress,
             if is_crowded { self.min_absence.min(REPORT_AFTER) } else { REPORT_AFTER },
         );
-        let Some(members) = self.counted(&view, memory, pressure) else { return };
+        let Some(members) = self.counted(&view, progress, pressure) else { return };
         let grace =
             if pressure >= Pressure::Short { self.grace.min(SHORT_GRACE) } else { self.grace };
         // Members are compared before the first tombstones come, so that these need not wait for `EQUAL_FOR`.
         let is_known = |(id, generation): (&NodeId, &u64)| {
-            memory.equal_since.contains_key(&(*id, *generation))
+            progress.equal_since.contains_key(&(*id, *generation))
         };
         if !self.is_worth_it(grace, pressure) && members.iter().all(is_known) {
             return;
@@ -152,11 +152,11 @@ impl TombstoneGc {
         for member in view.peers().filter(|member| members.contains_key(&member.id)) {
             match self.anti_entropy.reconcile(&Peer::from(member), DifferenceCheck::Twice).await {
                 Ok(Compared::Equal) => {
-                    let same = memory.equal_since.entry((member.id, member.generation));
+                    let same = progress.equal_since.entry((member.id, member.generation));
                     is_too_early |= same.or_insert_with(Instant::now).elapsed() < EQUAL_FOR;
                 }
                 other => {
-                    memory.equal_since.remove(&(member.id, member.generation));
+                    progress.equal_since.remove(&(member.id, member.generation));
                     tracing::debug!(peer = %member.id, ?other, "member is not in sync; keeping tombstones");
                     return;
                 }
@@ -173,8 +173,8 @@ impl TombstoneGc {
         else {
             return;
         };
-        memory.last = self.ask(proposal.clone()).await;
-        let refused = memory.last.as_ref().map_or(0, |missed| missed.members.len());
+        progress.last = self.ask(proposal.clone()).await;
+        let refused = progress.last.as_ref().map_or(0, |missed| missed.members.len());
         if refused > 0 && refused == proposal.members.len() {
             return;
         }
@@ -185,27 +185,27 @@ impl TombstoneGc {
     }
 
     /// Warns about members that are away and may have writes that no other member has.
-    fn report_missing(&self, view: &MemberView, memory: &mut Memory, away_for: Duration) {
+    fn report_missing(&self, view: &MemberView, progress: &mut Progress, away_for: Duration) {
         let has_left = |id| view.peers().all(|member| member.id != id);
         let is_away = |id: &NodeId| {
             let is_long = |since: &Instant| since.elapsed() > away_for;
-            has_left(*id) || memory.down_since.get(id).is_some_and(is_long)
+            has_left(*id) || progress.down_since.get(id).is_some_and(is_long)
         };
         let missing: Vec<_> = self.members.uncompared().into_iter().filter(is_away).collect();
-        for id in missing.iter().filter(|id| !memory.missing.contains(id)) {
+        for id in missing.iter().filter(|id| !progress.missing.contains(id)) {
             tracing::warn!(
                 peer = %id,
                 "tombstones are kept until this member is back, because it may have writes that no other member has; if it is lost, forget it"
             );
         }
-        memory.missing = missing;
+        progress.missing = missing;
     }
 
     /// The members that must hold everything, with their generations. `None` while one is waited for.
     fn counted(
         &self,
         view: &MemberView,
-        memory: &mut Memory,
+        progress: &mut Progress,
         pressure: Pressure,
     ) -> Option<BTreeMap<NodeId, u64>> {
         let patience = if pressure >= Pressure::Crowded {
@@ -216,11 +216,11 @@ impl TombstoneGc {
         // A member that may have writes which a majority lacks is never given up.
         let is_overdue = |id| {
             self.members.is_complete()
-                && memory.down_since.get(&id).is_some_and(|at| at.elapsed() > patience)
+                && progress.down_since.get(&id).is_some_and(|at| at.elapsed() > patience)
         };
-        let members = counted(view, |id| memory.given_up.contains(&id) || is_overdue(id))?;
+        let members = counted(view, |id| progress.given_up.contains(&id) || is_overdue(id))?;
         for member in view.peers().filter(|it| !members.contains_key(&it.id)) {
-            if memory.given_up.insert(member.id) {
+            if progress.given_up.insert(member.id) {
                 tracing::warn!(
                     peer = %member.id,
                     addr = %member.grpc_addr,
@@ -268,7 +268,7 @@ impl TombstoneGc {
     }
 }
 
-impl Memory {
+impl Progress {
     fn note_absences(&mut self, view: &MemberView) {
         self.equal_since.retain(|(id, generation), _| {
             view.liveness(*id) != Liveness::Down

@@ -35,7 +35,7 @@ impl FlushMark {
         (through > Timestamp::ZERO).then_some(Version::new(through, NodeId::new(u64::MAX)))
     }
 
-    /// The same while the store may still have entries that it covers.
+    /// Its version, while the store may still have entries that it covers.
     #[inline]
     pub(super) fn unswept(&self) -> Option<Version> {
         self.version().filter(|_| self.changes() != self.swept.load(Ordering::SeqCst))

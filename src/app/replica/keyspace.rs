@@ -91,6 +91,11 @@ pub(crate) struct Replacement {
 }
 
 impl Replacement {
+    fn new(old: Record, mark: Option<Version>) -> Self {
+        let hash = KeyHash::of_bytes(old.key());
+        Self { hash, new: old.clone(), old, mark, effect: None, results: Vec::new() }
+    }
+
     pub(crate) const fn record(&self) -> &Record {
         &self.new
     }
@@ -152,6 +157,12 @@ impl Keyspace {
         self.marks.get(split_database(key).0 as usize)
     }
 
+    /// The version of the last flush of the database of a key.
+    #[inline]
+    fn flush_of(&self, key: &[u8]) -> Option<Version> {
+        self.mark_of(key)?.version()
+    }
+
     /// What is left of a record that has not been swept yet. `None` if that is all of it.
     #[inline]
     fn without_flushed(&self, record: &Record) -> Option<Record> {
@@ -161,13 +172,13 @@ impl Keyspace {
     /// The version of the flush mark that covers an entry, if one does.
     #[inline]
     pub(super) fn flush_over(&self, write: &KeyedEntry) -> Option<Version> {
-        let mark = self.mark_of(write.key.as_bytes())?.version();
+        let mark = self.flush_of(write.key.as_bytes());
         mark.filter(|mark| write.effective_time() <= mark.timestamp)
     }
 
     /// Whether a floor, a flush mark or the tombstone of a key removes an entry of this key or part with this timestamp.
     pub(crate) fn covers(&self, key: &Key, timestamp: Timestamp) -> bool {
-        let mark = self.mark_of(key.as_bytes()).and_then(FlushMark::version);
+        let mark = self.flush_of(key.as_bytes());
         let removal = self.record(key).and_then(|record| record.removal_of(key));
         mark.max(removal).is_some_and(|removal| timestamp < removal.timestamp)
     }
@@ -221,7 +232,7 @@ impl Keyspace {
 
     /// See [`Record::view`]. A flush mark shows as a tombstone of the key, so that it wins over the copy of a replica that lacks it.
     pub fn view(&self, target: &ReadTarget) -> KeyState {
-        let mark = self.mark_of(target.key().as_bytes()).and_then(FlushMark::version);
+        let mark = self.flush_of(target.key().as_bytes());
         let mut state =
             self.record(target.key()).map(|record| record.view(target)).unwrap_or_default();
         state.own = state.own.or_else(|| mark.map(Entry::tombstone));
@@ -236,16 +247,14 @@ impl Keyspace {
 
     /// Begins to change a snapshot of the record of a key.
     pub(crate) fn begin_replacement(&self, key: &Key) -> Replacement {
-        let hash = KeyHash::of_bytes(key.as_bytes());
-        let mark = self.mark_of(key.as_bytes()).and_then(FlushMark::version);
+        let mark = self.flush_of(key.as_bytes());
         let old = self.record(key).unwrap_or_else(|| Record::new(key.as_bytes()));
-        Replacement { hash, new: old.clone(), old, mark, effect: None, results: Vec::new() }
+        Replacement::new(old, mark)
     }
 
     /// The same for a key that counts as empty, because a flush is about to be committed. It cannot replace the record.
     pub(crate) fn begin_empty(key: &Key) -> Replacement {
-        let (hash, old) = (KeyHash::of_bytes(key.as_bytes()), Record::new(key.as_bytes()));
-        Replacement { hash, new: old.clone(), old, mark: None, effect: None, results: Vec::new() }
+        Replacement::new(Record::new(key.as_bytes()), None)
     }
 
     /// Puts a changed snapshot in the place of its record, and returns the result of each write. If the record has changed
@@ -254,7 +263,7 @@ impl Keyspace {
         let Replacement { hash, old, mark, new, mut effect, results } = replacement;
         self.update(hash, &Key::of_record(&old), |record| {
             let is_same = record.is_same(&old) || (record.is_empty() && old.is_empty());
-            let is_flushed = self.mark_of(old.key()).and_then(FlushMark::version) > mark;
+            let is_flushed = self.flush_of(old.key()) > mark;
             let effect = effect.take_if(|_| is_same && !is_flushed)?;
             *record = new.clone();
             Some(effect)

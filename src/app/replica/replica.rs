@@ -453,13 +453,13 @@ impl Replica {
         self.feed.wake(&write.key);
     }
 
-    /// Drops what flushes have covered, for as long as the node runs. A node that `knows_nobody` drops the marks, too.
-    pub(crate) async fn run_sweeps(&self, knows_nobody: impl Fn() -> bool) {
+    /// Drops what flushes have covered, for as long as the node runs. A node that has no other members drops the marks, too.
+    pub(crate) async fn run_sweeps(&self, is_alone: impl Fn() -> bool) {
         loop {
             self.store.flushed.notified().await;
             let began = Instant::now();
             self.scans.run(&self.store, Keyspace::sweep).await;
-            if knows_nobody()
+            if is_alone()
                 && let Err(error) = self.drop_internal_keys(InternalKey::flushes()).await
             {
                 tracing::warn!(%error, "flush marks not dropped");

@@ -101,7 +101,7 @@ pub struct NodeSettings {
     pub tombstone_grace: Duration,
     /// How long a member may be down before the others drop tombstones without waiting for it.
     pub max_absence: Duration,
-    /// The same while tombstones fill the memory.
+    /// How long a member that is down is waited for while tombstones fill the memory.
     pub min_absence: Duration,
     /// Calls of peers that take longer than this are logged; `None` logs none.
     pub slow_log_threshold: Option<Duration>,

@@ -94,7 +94,9 @@ impl Job {
 
     fn bytes(&self) -> usize {
         match &self.request.command {
-            Command::Write(key, content, _) => content.memory_bytes(key),
+            Command::Write(key, content, _) => {
+                key.as_bytes().len() + content.value().map_or(0, |value| value.as_bytes().len())
+            }
             _ => 0,
         }
     }

@@ -90,8 +90,7 @@ async fn writes_that_wait_for_a_log_that_hangs_are_bounded() {
     let tries = (0..300).map(|_| client.add(key("k"), long.clone(), options("1")).now_or_never());
     let refused = tries.flatten().next();
     assert!(matches!(refused, Some(Err(ClientError::Overloaded(_)))), "{refused:?}");
-    // 256 MiB, and each value is rounded up by 64 KiB.
-    assert_eq!(client.stats().queued_writes, 241);
+    assert_eq!(client.stats().queued_writes, 256);
 }
 
 #[tokio::test(start_paused = true)]

@@ -44,8 +44,8 @@ pub fn element_at(list: &Collection, index: i64) -> Option<Element<'_>> {
     list.at(if index < 0 { list.len().checked_sub(distance)? } else { distance })
 }
 
-/// The positions for elements that are pushed one after the other, from the `next` version of this node on. They only run out if somebody has written one of the last
-/// possible positions over HTTP.
+/// The positions for elements that are pushed one after the other, starting at the `next` version of this node. They only run
+/// out if somebody has written one of the last possible positions over HTTP.
 pub fn free_positions(
     list: &Collection,
     end: End,
@@ -173,12 +173,21 @@ mod tests {
 
     #[test]
     fn there_is_always_room_between_two_positions() {
-        let [first, last] = [7, 8].map(|it| pushed_position(it, NodeId::new(!0 << 9)).to_vec());
+        insert_many_between(&position(7), &position(8));
+    }
+
+    #[test]
+    fn there_is_always_room_between_two_pushed_elements() {
+        let [first, last] = [7, 8].map(|it| pushed_position(it, NodeId::new(!0 << 9)));
+        insert_many_between(&first, &last);
+    }
+
+    fn insert_many_between(first: &[u8], last: &[u8]) {
         for goes_left in [true, false] {
-            let (mut before, mut after) = (first.clone(), last.clone());
+            let (mut before, mut after) = (first.to_vec(), last.to_vec());
             for _ in 0..100_000 {
                 let middle = between(&before, &after);
-                assert!(middle.len() < 32);
+                assert!(middle.len() < 2 * first.len());
                 assert!(before < middle && middle < after, "{before:?} {middle:?} {after:?}");
                 if goes_left { after = middle } else { before = middle }
             }

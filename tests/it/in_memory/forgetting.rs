@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
 use lally::domain::{Entry, KeyedEntry, Liveness, MemberState, NodeId, Version};
-use lally::ports::{Origin, Verdict, WriteReply};
+use lally::ports::{ClientError, Origin, Verdict, WriteReply};
 
 use super::nodes::{Disk, Running, equal, eventually, named, three_on};
 
@@ -249,4 +249,32 @@ async fn a_removal_that_only_a_given_up_member_has_still_applies_unless_the_key_
     eventually("the removal has spread", || two.own("removed").is_none()).await;
     forgotten(&[&one, &two, &back]).await;
     assert_eq!(["removed", "written again"].map(|key| back.own(key)), [None, Some("new".into())]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plain_write_keeps_its_timeout_however_many_tombstones_wait_for_a_member() {
+    let (network, mut disks) = (MemoryNetwork::new(), [1, 2, 3].map(Disk::new));
+    for disk in &mut disks {
+        disk.max_memory = Some(100_000);
+    }
+    let (_disks, [one, two, three]) = three_on(&network, disks).await;
+    for node in [&one, &two] {
+        node.believe(&three, Liveness::Down);
+    }
+    three.crash(&network);
+    let mut outcomes = Vec::new();
+    for number in 0..150 {
+        one.remove(&format!("{number:0>1000}"), "2").await.unwrap();
+        if number % 10 == 9 {
+            let began = tokio::time::Instant::now();
+            let result = one.add("k", "v", "2").await;
+            assert!(began.elapsed() < Duration::from_secs(1));
+            assert!(matches!(result, Ok(_) | Err(ClientError::Overloaded(_))), "{result:?}");
+            outcomes.push((result.is_ok(), began.elapsed() >= Duration::from_millis(400)));
+        }
+    }
+    outcomes.dedup();
+    assert_eq!(outcomes, [(true, false), (true, true), (false, true)], "quick, slow, refused");
+    tokio::time::sleep(GRACE * 2).await;
+    one.add("k", "v", "2").await.unwrap();
 }

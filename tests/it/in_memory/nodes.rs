@@ -11,8 +11,8 @@ use lally::adapters::memory::{
 use lally::app::Keyspace;
 use lally::app::{Identity, Node, NodeParts, NodeSettings};
 use lally::domain::{
-    Digest, Entry, Key, Liveness, LocalData, MemberState, NodeId, QuorumSpec, Start, Timestamp,
-    Value,
+    Digest, Entry, Key, Liveness, LocalData, MemberState, MemoryLimit, NodeId, QuorumSpec, Start,
+    Timestamp, Value,
 };
 use lally::ports::{Answer, ClientApi, ClientError, Clock, MetadataStore, OpLog, RequestOptions};
 use tokio::time::Instant;
@@ -32,6 +32,8 @@ pub struct Disk {
     /// How long tombstones are kept, and how long members may be down.
     grace: Duration,
     max_absence: Duration,
+    /// For its data, in bytes.
+    pub max_memory: Option<u64>,
     id: u64,
     log: Arc<MemoryLog>,
     metadata: Arc<MemoryMetadata>,
@@ -89,6 +91,7 @@ impl Disk {
             since: Instant::now(),
             grace: DAY,
             max_absence: DAY * 7,
+            max_memory: None,
             id,
             log,
             metadata,
@@ -161,6 +164,7 @@ impl Disk {
         settings.seeds = seeds.iter().map(|disk| disk.addr.clone()).collect();
         settings.request_timeout = Duration::from_secs(1);
         (settings.tombstone_grace, settings.max_absence) = (self.grace, self.max_absence);
+        settings.max_memory = self.max_memory.map_or(settings.max_memory, MemoryLimit::bytes);
         let knows_others = !settings.seeds.is_empty() || !metadata.members.is_empty();
         let start = Start::decide(last_phase, data, knows_others);
         let detector = Arc::new(TrustingDetector::new());

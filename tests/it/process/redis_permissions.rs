@@ -306,3 +306,17 @@ fn a_denied_command_is_refused_at_every_node_however_it_is_wrapped() {
         assert_eq!(client.call("del kept"), Reply::Number(1));
     }
 }
+
+#[test]
+fn only_an_admin_turns_on_eviction() {
+    let setup = Setup::new();
+    let [writer, admin] = ["write", "admin"].map(|role| token(&setup, role, role, &[]));
+    let node = setup.args(REDIS).args(TOKENS).start_ready();
+    let (command, mut admin) =
+        ("config set maxmemory-policy allkeys-lru", logged_in(&node, &admin));
+    let before = admin.call("config get maxmemory-policy");
+    logged_in(&node, &writer).call(command).refused("NOPERM");
+    assert_eq!(admin.call("config get maxmemory-policy"), before);
+    assert_eq!(admin.call(command), Reply::text("OK"));
+    assert_ne!(admin.call("config get maxmemory-policy"), before);
+}

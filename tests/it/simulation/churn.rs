@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use lally::domain::{Key, split_database};
 use tokio::time::{Instant, sleep};
 
 use super::redis_checks::{Promises, What};
@@ -188,12 +189,24 @@ impl Churn {
     }
 
     /// The first example of each kind of fault. The faults had ended at `settled`. With [`Promises::Recovery`], only what was read
-    /// after that counts, and less if a member was `given_up`: values and flushes that only it had may be lost.
-    pub fn check(&self, promises: Promises, settled: Duration, given_up: bool) -> Vec<String> {
+    /// after that counts, and less if a member was `given_up`: values and flushes that only it had may be lost. A key that was
+    /// `quarantined` then counts as found.
+    pub fn check(
+        &self,
+        promises: Promises,
+        settled: Duration,
+        given_up: bool,
+        quarantined: &BTreeSet<Key>,
+    ) -> Vec<String> {
         let calls = self.calls.lock().unwrap();
         let is_weak = promises == Promises::Recovery;
         let since = if is_weak { settled } else { Duration::ZERO };
         let mut wrong = Vec::new();
+        let names = quarantined.iter().map(|key| split_database(key.as_bytes()));
+        let kept: BTreeSet<u64> = names
+            .filter(|(database, _)| is_weak && *database == 3)
+            .filter_map(|(_, name)| str::from_utf8(name).ok()?.parse().ok())
+            .collect();
         for place in [Place::List, Place::Pair, Place::Keys] {
             let calls: Vec<_> = calls.iter().filter(|it| it.place == place).collect();
             // A move is two writes. If the commit is merged with those of another home node, either may win.
@@ -201,7 +214,8 @@ impl Churn {
                 |it: &&Call| it.action == Action::Move && (is_weak || it.result.is_none());
             if !calls.iter().any(is_torn) {
                 wrong.extend(returned_token(&calls, since));
-                wrong.extend(lost_tokens(&calls, settled).filter(|_| !(is_weak && given_up)));
+                wrong
+                    .extend(lost_tokens(&calls, settled, &kept).filter(|_| !(is_weak && given_up)));
             }
         }
         let skew = if is_weak { SKEW } else { Duration::ZERO };
@@ -267,9 +281,9 @@ fn returned_token(calls: &[&Call], since: Duration) -> Option<String> {
     None
 }
 
-/// The tokens that were neither taken nor there in the end, if calls with errors cannot have taken them.
-fn lost_tokens(calls: &[&Call], settled: Duration) -> Option<String> {
-    let (mut added, mut found, mut unknown) = (BTreeSet::<u64>::new(), BTreeSet::new(), 0);
+/// The tokens that were neither taken, nor there in the end, nor `kept` in a quarantine, if calls with errors cannot have taken them.
+fn lost_tokens(calls: &[&Call], settled: Duration, kept: &BTreeSet<u64>) -> Option<String> {
+    let (mut added, mut found, mut unknown) = (BTreeSet::<u64>::new(), kept.clone(), 0);
     for call in calls {
         match (&call.action, call.result.is_some()) {
             (Action::Add(ids), true) => added.extend(ids),
@@ -326,7 +340,7 @@ fn each_kind_of_fault_is_found() {
             let call = Call { action, place: Place::List, invoked: at, returned: at, result };
             churn.calls.lock().unwrap().push(call);
         }
-        let found = churn.check(Promises::Acknowledged, Duration::MAX, false);
+        let found = churn.check(Promises::Acknowledged, Duration::MAX, false, &BTreeSet::new());
         assert!(found.len() == 1 && found[0].starts_with(kind), "{kind}: {found:?}");
     }
 }

@@ -220,10 +220,8 @@ async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
     let homes = cluster.running().iter().filter(|node| node.is_home()).count();
     wrong.extend((homes != 1).then(|| format!("home nodes: {homes} in the end")));
     wrong.extend(history.check(weather.promises(quorum)));
-    // The horizon can also pass while the member is on its way back.
-    let given_up =
-        given_up || (memory == Memory::Short && !cluster.world.all_quarantined().is_empty());
-    wrong.extend(churn.check(weather.promises(quorum), settled, given_up));
+    let quarantined = cluster.world.all_quarantined().into_iter().map(|(key, _)| key).collect();
+    wrong.extend(churn.check(weather.promises(quorum), settled, given_up, &quarantined));
     let stats: Vec<_> = cluster.running().iter().map(|node| node.client.stats()).collect();
     wrong.extend(flush_all(&cluster).await.err());
     if !wrong.is_empty() {
