@@ -104,6 +104,9 @@ mod tests {
         assert!(ring.bytes <= ChangeRing::MAX_BYTES && ring.keys.len() > 10_000);
         assert_eq!(ring.since(4, 1), None);
         assert!(ring.since(20_000, 9).is_some());
+        ring.reset();
+        assert_eq!(ring.since(20_004, 9), None, "also a reader that had seen everything");
+        assert!(ring.since(ring.end(), 9).is_some());
     }
 
     #[test]

@@ -158,6 +158,18 @@ mod tests {
         assert!(!hints.has_waiting());
     }
 
+    #[test]
+    fn hints_for_what_has_passed_through_a_queue_go_and_the_others_stay() {
+        let mut hints = HintQueue::new(1 << 20);
+        for number in 0..100_000 {
+            hints.push(key(&number.to_string()));
+            hints.prune(|held| held.as_bytes().ends_with(b"000"));
+        }
+        assert!(hints.len() <= UNPRUNED + 1 && !hints.overflowed());
+        let left = hints.take(usize::MAX);
+        assert_eq!(left.iter().filter(|it| it.as_bytes().ends_with(b"000")).count(), 99);
+    }
+
     /// Otherwise somebody might stop the node because no hints are left, and lose these.
     #[test]
     fn what_is_under_way_counts_until_it_has_arrived() {

@@ -43,6 +43,8 @@ struct Topology {
     chunk_time: Duration,
     /// The delay of each call.
     latency: Duration,
+    /// So many of the next answers to a new horizon are lost.
+    lost_fences: usize,
 }
 
 #[derive(Clone)]
@@ -101,6 +103,11 @@ impl MemoryNetwork {
     /// Delays each call.
     pub fn slow_calls(&self, latency: Duration) {
         self.0.lock().latency = latency;
+    }
+
+    /// Loses the answers to the next requests for a new horizon. The requests take effect.
+    pub fn lose_fence_answers(&self, count: usize) {
+        self.0.lock().lost_fences = count;
     }
 
     /// The network as seen by the node at this address, in the cluster with this name.
@@ -345,6 +352,11 @@ impl PeerTransport for MemoryTransport {
     ) -> Result<(), PeerError> {
         let replica = self.reach_peer(peer, timeout).await?;
         let certified = serve(async move { replica.fence(certification).await }, timeout).await?;
+        let lost = &mut self.network.0.lock().lost_fences;
+        if let Some(left) = lost.checked_sub(1) {
+            *lost = left;
+            return Err(PeerError::TimedOut);
+        }
         certified.map_err(|refused| PeerError::Rejected(refused.to_string()))
     }
 

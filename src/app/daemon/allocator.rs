@@ -1,13 +1,14 @@
 //! Makes the allocator give memory back to the system when the data has shrunk.
 //!
 //! mimalloc only looks for free pages while the thread that owns them allocates: once in 10,000 allocations that are not small.
-//! So an idle node would keep all its memory after a flush. Its function for this needs `unsafe`. The same number of allocations
-//! has the same effect, takes less than a millisecond, and does no harm with another allocator.
+//! And it only returns the free pages of a segment when that is used again. So an idle node would keep its memory after a flush.
+//! Its function for this needs `unsafe`. Allocations that are never written to have the same effect, and do no harm with another
+//! allocator.
 
 use std::cell::Cell;
 use std::hint::black_box;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -27,17 +28,26 @@ const ROUNDS: u32 = 6;
 /// How many allocations make mimalloc collect, and a size that counts.
 const ALLOCATIONS: (usize, usize) = (10_100, 2_048);
 
+/// The size of the blocks that reach every segment with free pages, and the most that one round takes.
+const BLOCKS: (usize, u64) = (1 << 20, 4_096);
+
+/// How many of these blocks were freed before the present rounds.
+static FREED_BLOCKS: AtomicU64 = AtomicU64::new(0);
+
 /// Rises with each round.
 static ROUND: AtomicU32 = AtomicU32::new(0);
 
 /// Runs until it is dropped.
 pub(super) async fn release_freed_memory(store: Arc<Keyspace>) {
-    let (mut peak, mut rounds_left, tasks) = (0, 0, TaskTracker::new());
+    let (mut peak, mut freed, mut rounds_left, tasks) = (0, 0, 0, TaskTracker::new());
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let used = store.stats().memory_bytes;
         peak = peak.max(used);
         if peak - used > MIN_FREED_BYTES.max(peak / 4) {
+            // A large flush is noticed in several steps.
+            freed = peak - used + if rounds_left > 0 { freed } else { 0 };
+            FREED_BLOCKS.store(BLOCKS.1.min(freed / BLOCKS.0 as u64), Ordering::Relaxed);
             (peak, rounds_left) = (used, ROUNDS);
         }
         if rounds_left > 0 {
@@ -56,6 +66,11 @@ pub(super) fn collect() {
     if DONE.replace(round) == round {
         return;
     }
+    let block = |_| {
+        let mut block = Vec::<u8>::new();
+        block.try_reserve_exact(BLOCKS.0).ok().map(|()| block)
+    };
+    black_box((0..FREED_BLOCKS.load(Ordering::Relaxed)).map_while(block).collect::<Vec<_>>());
     for _ in 0..ALLOCATIONS.0 {
         black_box(Vec::<u8>::with_capacity(ALLOCATIONS.1));
     }

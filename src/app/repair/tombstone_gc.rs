@@ -2,8 +2,8 @@
 //!
 //! One member proposes: the joined member with the smallest id among those that are up. It compares itself
 //! with all others. If this proves that everybody holds everything up to a horizon (`domain/horizon.rs`), it
-//! asks each member to certify itself there, and then certifies itself. A member that does not answer is
-//! asked again next time. A member that stays behind joins again by itself.
+//! asks each member to certify itself there. Once one of them has done so, it certifies itself. What has failed is
+//! tried again a moment later. A member that stays behind joins again by itself.
 //!
 //! While memory is short, tombstones get no grace. If they fill it, a member that is down is given up after `min_absence`.
 
@@ -22,7 +22,7 @@ use crate::app::replica::replica::Replica;
 use crate::domain::{
     LATE_NS, Liveness, MemberView, NodeId, Pressure, Proposal, Timestamp, counted, is_proposer,
 };
-use crate::ports::{Certification, Clock, Peer, PeerTransport};
+use crate::ports::{Certification, Clock, NotCertified, Peer, PeerTransport};
 
 use super::anti_entropy::{AntiEntropy, Compared, DifferenceCheck};
 
@@ -45,7 +45,7 @@ const EQUAL_FOR: Duration = Duration::from_secs(15);
 /// How long a member may be down before tombstones that are kept for it are reported.
 const REPORT_AFTER: Duration = Duration::from_secs(300);
 
-/// How long a member may take to certify itself. It writes to its log and scans its keys.
+/// How long a member may take to certify itself and drop its tombstones. If it takes longer, it accepts the next request meanwhile.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct TombstoneGc {
@@ -69,8 +69,8 @@ struct Progress {
     given_up: BTreeSet<NodeId>,
     /// Since when members have had the same data, in this generation.
     equal_since: BTreeMap<(NodeId, u64), Instant>,
-    /// The last proposal, if some members have not accepted it.
-    last: Option<Proposal>,
+    /// The last proposal, if this node or a member has not accepted it. With the generation of this node at that time.
+    last: Option<(Proposal, u64)>,
     /// The members without which tombstones are kept, as logged last.
     missing: Vec<NodeId>,
 }
@@ -89,6 +89,10 @@ impl TombstoneGc {
                 sleep(pause).await;
             }
             progress.note_absences(&self.members.view());
+            // Also if another member proposes by now. That one cannot finish it.
+            if let Some((last, generation)) = progress.last.take() {
+                progress.last = self.carry_out(last, generation).await;
+            }
             let (began, pressure) = (Instant::now(), self.guard.shared().pressure());
             if pressure >= Pressure::Short && self.is_alone() {
                 self.collect_alone().await;
@@ -128,9 +132,6 @@ impl TombstoneGc {
         let view = self.members.view();
         if !is_proposer(&view) {
             return;
-        }
-        if let Some(last) = progress.last.take() {
-            progress.last = self.ask(last).await;
         }
         let is_crowded = pressure >= Pressure::Crowded;
         self.report_missing(
@@ -173,15 +174,7 @@ impl TombstoneGc {
         else {
             return;
         };
-        progress.last = self.ask(proposal.clone()).await;
-        let refused = progress.last.as_ref().map_or(0, |missed| missed.members.len());
-        if refused > 0 && refused == proposal.members.len() {
-            return;
-        }
-        match self.replica.certify(proposal.horizon, proposal.since).await {
-            Ok(()) => self.members.reannounce(),
-            Err(error) => tracing::warn!(%error, "tombstones not dropped"),
-        }
+        progress.last = self.carry_out(proposal, view.me().generation).await;
     }
 
     /// Warns about members that are away and may have writes that no other member has.
@@ -242,29 +235,44 @@ impl TombstoneGc {
         horizon.nanos_after(self.replica.horizon()) >= (nanos(grace) / 20).max(1)
     }
 
-    /// Asks the members of a proposal to certify themselves. Returns a proposal for those that must be asked again.
-    async fn ask(&self, proposal: Proposal) -> Option<Proposal> {
-        let view = self.members.view();
+    /// Certifies the members of a proposal, and then this node. Returns the proposal if a part of that is worth another try.
+    /// It ends with the generation of this node in which it was made.
+    async fn carry_out(&self, proposal: Proposal, own_generation: u64) -> Option<(Proposal, u64)> {
+        let (view, horizon) = (self.members.view(), proposal.horizon);
         let age = self.clock.uptime().saturating_sub(proposal.since);
-        let asked = proposal.members.iter().filter_map(|(id, generation)| {
-            let as_compared = |m: &&crate::domain::Member| m.generation == *generation;
-            let member = view.get(*id).filter(as_compared)?;
-            let behind = self.members.peer_states().horizon_of(*id) < proposal.horizon;
-            behind.then(|| (Peer::from(member), *generation))
-        });
-        let asking = asked.map(|(peer, generation)| async move {
-            let horizon = proposal.horizon;
+        let asking = proposal.members.iter().map(async |(&id, &generation)| {
+            if self.members.peer_states().horizon_of(id) >= horizon {
+                return Some(true);
+            }
+            // It is not the one that was compared if it has restarted.
+            let peer = Peer::from(view.get(id).filter(|it| it.generation == generation)?);
+            if view.liveness(id) == Liveness::Down {
+                return Some(false);
+            }
             let certification = Certification { horizon, generation, age };
             let certified = self.transport.fence(&peer, certification, FENCE_TIMEOUT).await;
             if let Err(error) = &certified {
-                tracing::warn!(peer = %peer.id, %error, "member did not drop its tombstones; retrying later");
+                tracing::warn!(peer = %id, %error, "member did not drop its tombstones; retrying later");
             }
-            certified.is_err().then_some(peer.id)
+            Some(certified.is_ok())
         });
-        let missed: BTreeSet<NodeId> = join_all(asking).await.into_iter().flatten().collect();
-        let members: BTreeMap<_, _> =
-            proposal.members.into_iter().filter(|(id, _)| missed.contains(id)).collect();
-        (!members.is_empty()).then_some(Proposal { members, ..proposal })
+        let accepted = join_all(asking).await;
+        let mut is_open = accepted.contains(&Some(false));
+        // If this node were the only one to go ahead, all others would have to join again.
+        let may_follow = accepted.is_empty() || accepted.contains(&Some(true));
+        if self.members.view().me().generation != own_generation {
+            return None;
+        }
+        if may_follow && self.replica.horizon() < horizon {
+            match self.replica.certify(horizon, proposal.since).await {
+                Ok(()) => self.members.reannounce(),
+                Err(error) => {
+                    tracing::warn!(%error, "tombstones not dropped");
+                    is_open |= error != NotCertified::LateEntry;
+                }
+            }
+        }
+        is_open.then_some((proposal, own_generation))
     }
 }
 

@@ -33,10 +33,11 @@ impl Replica {
         since: Duration,
     ) -> Result<(), NotCertified> {
         let turn = tokio::time::timeout(TURN_TIMEOUT, self.certifying.lock()).await;
-        let Ok(_turn) = turn else { return Err(LogError::Overloaded.into()) };
+        // Also if the tombstones are still being dropped.
         if horizon <= self.horizon() {
             return Ok(());
         }
+        let Ok(_turn) = turn else { return Err(LogError::Overloaded.into()) };
         let before = self.fence.close(horizon, &self.in_flight).await.map_err(LogError::from)?;
         // Everything that was on its way to the store has arrived by now.
         if self.fence.last_late() >= Some(since) {

@@ -126,6 +126,24 @@ async fn a_member_that_was_away_for_too_long_brings_no_removed_key_back() {
     assert!(back.quarantine.kept().is_empty());
 }
 
+/// Otherwise it would be behind them. If a member returns just then, no new proposal is possible, and it would have to join again.
+#[tokio::test(start_paused = true)]
+async fn the_proposer_follows_members_that_have_accepted_its_horizon_too_slowly() {
+    let network = MemoryNetwork::new();
+    let (_disks, [one, two, _three]) = three(&network).await;
+    one.add("k", "v", "all").await.unwrap();
+    one.remove("k", "all").await.unwrap();
+    network.lose_fence_answers(2);
+    let horizon = |node: &Running| node.client().cluster().horizon;
+    let first_of = async |node| {
+        eventually("it has a horizon", || horizon(node).is_some()).await;
+        horizon(node)
+    };
+    let accepted = first_of(&two).await;
+    assert_eq!(horizon(&one), None);
+    assert_eq!(first_of(&one).await, accepted);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_member_restored_from_a_copy_of_before_a_removal_brings_no_removed_key_back() {
     let network = MemoryNetwork::new();

@@ -26,6 +26,9 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(60);
 /// With short memory, a member is away after the first faults. Then there are more faults until this time.
 const FAULTY_WITH_ABSENCE: Duration = Duration::from_secs(55);
 
+/// A node looks for members that are down every 5 s, and waits 1 s for them.
+const FOUND_WITHIN: Duration = Duration::from_secs(6);
+
 /// What a run counts, so that a campaign shows what it has covered.
 const COUNTED: [&str; 6] = [
     "requests that were answered",
@@ -134,6 +137,7 @@ impl Weather {
         let (began, lasts) = (world.wall(0), world.millis(15_000..35_000));
         world.note("is away", site, site, Detail::Text(format!("for {lasts:?}")));
         if is_storm && world.chance(500) {
+            history.note_alone(site, world.now()..world.now() + lasts + FOUND_WITHIN);
             cluster.network.cut(&ways);
             sleep(lasts).await;
             cluster.network.mend(&ways);
@@ -272,7 +276,10 @@ fn redis_clients_see_one_server() {
     let work = || {
         let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         let outcomes = seeds.take_while(|seed| *seed < end).map(|seed| (seed, run(seed, TAIL).0));
-        outcomes.map(|(seed, it)| (seed, it.map_err(|(wrong, _)| wrong))).collect::<Vec<_>>()
+        // A campaign takes long, so each failure is shown at once.
+        let show = |seed, wrong: &Vec<String>| eprintln!("seed {seed}: {wrong:?}");
+        let outcomes = outcomes.map(|(seed, it)| (seed, it.map_err(|(wrong, _)| wrong)));
+        outcomes.map(|(seed, it)| (seed, it.inspect_err(|it| show(seed, it)))).collect::<Vec<_>>()
     };
     let outcomes: BTreeMap<_, _> = std::thread::scope(|scope| {
         let other = scope.spawn(work);
