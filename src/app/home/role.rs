@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
+use futures_util::future::join;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -309,9 +310,11 @@ impl WritePath {
             RoleAction::CatchUp(member, term) => {
                 let this = Arc::clone(self);
                 self.tasks.spawn_loop(async move {
-                    let has_worked = this.catch_up_with(member).await;
+                    let (has_data, has_horizon) =
+                        join(this.catch_up_with(member), this.anti_entropy.has_horizon_of(member))
+                            .await;
                     this.step_role(|role, situation| {
-                        role.caught_up(situation, member, term, has_worked);
+                        role.caught_up(situation, member, term, has_data && has_horizon);
                     });
                 });
             }

@@ -218,8 +218,11 @@ impl Members {
             let is_known = view.get(sender).is_some();
             let ahead = self.peer_states.note(&announcement, is_known) > self.horizon.get();
             // A member that was up all the time is about to be asked. One that was away was not.
-            // And a joining sender that knows more waits for this node.
-            let was_away = taken.returned.is_some() || announcement.sender.phase == Phase::Joining;
+            // And a joining sender that knows more waits for this node. The failure detector may have noticed the
+            // return before this announcement.
+            let was_away = self.peer_states.regain_contact(sender)
+                || taken.returned.is_some()
+                || announcement.sender.phase == Phase::Joining;
             if ahead && was_away && view.me().phase == Phase::Joined {
                 self.join_again(view, view.me().generation);
                 (taken.later_horizon_seen, changed) = (true, true);
@@ -382,6 +385,9 @@ impl Members {
         let mut news = false;
         self.change_records(|view| {
             news = view.set_liveness(id, generation, liveness);
+            if news && liveness == Liveness::Down {
+                self.peer_states.lose_contact(id);
+            }
             false
         });
         news

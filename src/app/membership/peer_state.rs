@@ -26,6 +26,8 @@ pub(crate) struct PeerStates {
     unconfirmed_addrs: Mutex<BTreeSet<String>>,
     /// When each member was last heard from, in any way.
     heard: Mutex<BTreeMap<NodeId, Instant>>,
+    /// The members that have announced themselves since this node started, and since they were last down.
+    in_contact: Mutex<BTreeSet<NodeId>>,
 }
 
 #[derive(Debug)]
@@ -56,6 +58,16 @@ impl PeerStates {
             .insert(sender, PeerState { horizon, knows, version, is_complete, max_memory });
         self.note_heard(sender);
         horizon
+    }
+
+    /// A member has announced itself. Returns whether that is the first time since this node started, or since it was down.
+    pub(crate) fn regain_contact(&self, member: NodeId) -> bool {
+        self.in_contact.lock().insert(member)
+    }
+
+    /// A member is down.
+    pub(crate) fn lose_contact(&self, member: NodeId) {
+        self.in_contact.lock().remove(&member);
     }
 
     /// The horizon of a member, as far as this node knows.

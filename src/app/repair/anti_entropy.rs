@@ -23,7 +23,7 @@ use crate::domain::{
     BUCKETS, Bucket, BucketSet, DigestLevel, Evidence, Group, KeyList, Liveness,
     MatchingComparison, NodeId, Partition, Phase, Timestamp,
 };
-use crate::ports::{Clock, ComparisonStats, LogError, NotCertified, Peer, PeerError};
+use crate::ports::{Announcement, Clock, ComparisonStats, LogError, NotCertified, Peer, PeerError};
 
 use super::exchange::{Exchange, ExchangeContext, ExchangeResult, FIRST_CHUNK_TIMEOUT};
 
@@ -211,6 +211,16 @@ impl AntiEntropy {
             ExchangeResult { refused: 0, no_space_here: 0, .. } => Ok(()),
             _ => Err(PeerError::Rejected("this node refuses some of its entries".into())),
         }
+    }
+
+    /// Asks a member for its horizon, and returns whether this node has reached it. If not, it may hold keys whose tombstones
+    /// are gone, and fetching does not remove them.
+    pub(crate) async fn has_horizon_of(&self, member: NodeId) -> bool {
+        let Some(peer) = self.members.view().get(member).map(Peer::from) else { return false };
+        let ours = Announcement { called: peer.addr.clone(), ..self.members.announcement() };
+        let context = &self.exchange_context;
+        let theirs = context.transport.announce(&peer.addr, ours, context.peer_timeout).await;
+        theirs.is_ok_and(|theirs| theirs.horizon <= self.members.horizon())
     }
 
     /// The evidence from all comparisons so far.

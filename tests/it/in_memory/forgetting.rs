@@ -126,6 +126,53 @@ async fn a_member_that_was_away_for_too_long_brings_no_removed_key_back() {
     assert!(back.quarantine.kept().is_empty());
 }
 
+/// Three nodes with majority writes. The second one is cut off and given up, and still has the removed key `k`.
+async fn with_a_stale_member(network: &MemoryNetwork) -> [Running; 3] {
+    let mut disks = [1, 2, 3].map(|id| Disk::forgetful(id, GRACE, GRACE));
+    for disk in &mut disks {
+        disk.write_quorum = "majority";
+    }
+    let (disks, [one, stale, three]) = three_on(network, disks).await;
+    one.add("k", "v", "all").await.unwrap();
+    network.cut_off(&disks[1].addr);
+    tokio::time::sleep(GRACE / 6).await;
+    for node in [&one, &three] {
+        node.believe(&stale, Liveness::Down);
+    }
+    one.remove("k", "majority").await.unwrap();
+    forgotten(&[&one, &three]).await;
+    assert!(stale.own("k").is_some());
+    [one, stale, three]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_member_joins_again_at_once_if_its_failure_detector_finds_the_others_first() {
+    let network = MemoryNetwork::new();
+    let [one, stale, three] = with_a_stale_member(&network).await;
+    for liveness in [Liveness::Down, Liveness::Alive] {
+        stale.believe(&one, liveness);
+        stale.believe(&three, liveness);
+        tokio::time::sleep(Duration::from_secs(3)).await;
+    }
+    network.heal();
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    assert_eq!(stale.own("k"), None);
+}
+
+/// As after a pause, it has not noticed that it was away.
+#[tokio::test(start_paused = true)]
+async fn a_stale_member_runs_no_command_as_the_home_node() {
+    let network = MemoryNetwork::new();
+    let [one, stale, _three] = with_a_stale_member(&network).await;
+    network.heal();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(stale.own("k").is_some());
+    assert!(one.client().failover(Some(NodeId::new(2))).await.is_err());
+    tokio::time::sleep(GRACE).await;
+    assert_eq!(stale.own("k"), None);
+    assert!(one.client().failover(Some(NodeId::new(2))).await.is_ok());
+}
+
 /// Otherwise it would be behind them. If a member returns just then, no new proposal is possible, and it would have to join again.
 #[tokio::test(start_paused = true)]
 async fn the_proposer_follows_members_that_have_accepted_its_horizon_too_slowly() {

@@ -34,6 +34,7 @@ pub struct Disk {
     max_absence: Duration,
     /// For its data, in bytes.
     pub max_memory: Option<u64>,
+    pub write_quorum: &'static str,
     id: u64,
     log: Arc<MemoryLog>,
     metadata: Arc<MemoryMetadata>,
@@ -92,6 +93,7 @@ impl Disk {
             grace: DAY,
             max_absence: DAY * 7,
             max_memory: None,
+            write_quorum: "1",
             id,
             log,
             metadata,
@@ -165,6 +167,7 @@ impl Disk {
         settings.request_timeout = Duration::from_secs(1);
         (settings.tombstone_grace, settings.max_absence) = (self.grace, self.max_absence);
         settings.max_memory = self.max_memory.map_or(settings.max_memory, MemoryLimit::bytes);
+        settings.write_quorum = self.write_quorum.parse().unwrap();
         let knows_others = !settings.seeds.is_empty() || !metadata.members.is_empty();
         let start = Start::decide(last_phase, data, knows_others);
         let detector = Arc::new(TrustingDetector::new());

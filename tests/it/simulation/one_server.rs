@@ -92,6 +92,13 @@ impl Weather {
                 } else {
                     let apart = if fault == 4 { [site, site] } else { [site, other] };
                     let rest = || others.iter().copied().filter(move |it| !apart.contains(it));
+                    let side = |of| {
+                        sites.iter().filter(move |it| apart.contains(it) == apart.contains(of))
+                    };
+                    for few in sites.iter().filter(|it| side(*it).count() * 2 <= sites.len()) {
+                        history
+                            .note_minority(*few, world.now()..world.now() + lasts + FOUND_WITHIN);
+                    }
                     apart.iter().flat_map(|a| rest().flat_map(|b| [(*a, b), (b, *a)])).collect()
                 };
                 network.cut(&ways);
@@ -137,7 +144,7 @@ impl Weather {
         let (began, lasts) = (world.wall(0), world.millis(15_000..35_000));
         world.note("is away", site, site, Detail::Text(format!("for {lasts:?}")));
         if is_storm && world.chance(500) {
-            history.note_alone(site, world.now()..world.now() + lasts + FOUND_WITHIN);
+            history.note_minority(site, world.now()..world.now() + lasts + FOUND_WITHIN);
             cluster.network.cut(&ways);
             sleep(lasts).await;
             cluster.network.mend(&ways);

@@ -57,7 +57,7 @@ pub struct Event {
 pub struct History {
     events: Mutex<Vec<Event>>,
     stops: Mutex<Vec<(u8, Duration)>>,
-    alone: Mutex<Vec<(u8, Range<Duration>)>>,
+    minorities: Mutex<Vec<(u8, Range<Duration>)>>,
 }
 
 impl History {
@@ -70,9 +70,9 @@ impl History {
         self.stops.lock().unwrap().push((site, at));
     }
 
-    /// A node takes writes but reaches no other member. It cannot drop tombstones, so it may refuse writes when these fill its memory.
-    pub fn note_alone(&self, site: u8, during: Range<Duration>) {
-        self.alone.lock().unwrap().push((site, during));
+    /// A node takes writes but reaches no majority. It cannot drop tombstones, so it may refuse writes when these fill its memory.
+    pub fn note_minority(&self, site: u8, during: Range<Duration>) {
+        self.minorities.lock().unwrap().push((site, during));
     }
 
     pub fn answered(&self) -> usize {
@@ -82,15 +82,15 @@ impl History {
     /// The first example of each kind of fault. The queue must have been emptied in the end.
     pub fn check(&self, promises: Promises) -> Vec<String> {
         let mut events = self.events.lock().unwrap().clone();
-        let alone = self.alone.lock().unwrap();
-        let is_alone = |event: &Event| {
-            alone
+        let minorities = self.minorities.lock().unwrap();
+        let lacks_majority = |event: &Event| {
+            minorities
                 .iter()
                 .any(|(site, during)| *site == event.site && during.contains(&event.returned))
         };
         let is_forbidden = |event: &&Event| {
             let error = event.result.as_ref().err();
-            error.is_some_and(|it| (it.contains("OOM") && !is_alone(event)) || it == "HANGS")
+            error.is_some_and(|it| (it.contains("OOM") && !lacks_majority(event)) || it == "HANGS")
         };
         if let Some(event) = events.iter().find(is_forbidden) {
             return vec![format!("out of memory, or no reply: {event:?}")];
@@ -197,11 +197,11 @@ fn each_kind_of_fault_is_found() {
 }
 
 #[test]
-fn only_a_node_that_is_alone_may_be_out_of_memory() {
+fn only_a_node_without_a_majority_may_be_out_of_memory() {
     let seconds = Duration::from_secs;
     for (site, second, faults) in [(1, 5, 0), (2, 5, 1), (1, 3, 1), (1, 6, 1)] {
         let (history, at) = (History::default(), seconds(second));
-        history.note_alone(1, seconds(4)..seconds(6));
+        history.note_minority(1, seconds(4)..seconds(6));
         let result = Err("OOM".to_owned());
         history.note(Event { what: What::Churn, site, invoked: at, returned: at, result });
         assert_eq!(history.check(Promises::Recovery).len(), faults);
