@@ -35,7 +35,7 @@ WRITES_AT_ONCE = 100
 PERIODS = 15  # Rows in the table of memory. The last fifth of them must not exceed the others by much.
 BEFORE, DOWN, AFTER = range(3)
 GIVEN_UP = "no longer waiting for this member"
-MAX_FLUSH_SECONDS, IDLE_SECONDS = 0.1, 8
+MAX_FLUSH_SECONDS, IDLE_SECONDS = 0.1, 15
 
 
 def is_unknown(reply):

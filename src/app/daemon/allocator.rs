@@ -23,7 +23,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const MIN_FREED_BYTES: u64 = 4 << 20;
 
 /// The first round frees pages, and a later one returns them. No round is sure to reach every thread.
-const ROUNDS: u32 = 6;
+const ROUNDS: u32 = 24;
+
+/// Blocks are taken in one of so many rounds. They take free segments too, and those are only returned after they have rested.
+const BLOCKS_EVERY: u32 = 3;
 
 /// How many allocations make mimalloc collect, and a size that counts.
 const ALLOCATIONS: (usize, usize) = (10_100, 2_048);
@@ -31,7 +34,7 @@ const ALLOCATIONS: (usize, usize) = (10_100, 2_048);
 /// The size of the blocks that reach every segment with free pages, and the most that one round takes.
 const BLOCKS: (usize, u64) = (1 << 20, 4_096);
 
-/// How many of these blocks were freed before the present rounds.
+/// How many of these blocks the present round takes.
 static FREED_BLOCKS: AtomicU64 = AtomicU64::new(0);
 
 /// Rises with each round.
@@ -47,10 +50,11 @@ pub(super) async fn release_freed_memory(store: Arc<Keyspace>) {
         if peak - used > MIN_FREED_BYTES.max(peak / 4) {
             // A large flush is noticed in several steps.
             freed = peak - used + if rounds_left > 0 { freed } else { 0 };
-            FREED_BLOCKS.store(BLOCKS.1.min(freed / BLOCKS.0 as u64), Ordering::Relaxed);
             (peak, rounds_left) = (used, ROUNDS);
         }
         if rounds_left > 0 {
+            let blocks = if rounds_left % BLOCKS_EVERY == 0 { freed / BLOCKS.0 as u64 } else { 0 };
+            FREED_BLOCKS.store(blocks.min(BLOCKS.1), Ordering::Relaxed);
             rounds_left -= 1;
             ROUND.fetch_add(1, Ordering::Relaxed);
             let threads = Handle::current().metrics().num_workers();
