@@ -92,10 +92,10 @@ impl Weather {
                 } else {
                     let apart = if fault == 4 { [site, site] } else { [site, other] };
                     let rest = || others.iter().copied().filter(move |it| !apart.contains(it));
-                    let side = |of| {
+                    let reached = |of| {
                         sites.iter().filter(move |it| apart.contains(it) == apart.contains(of))
                     };
-                    for few in sites.iter().filter(|it| side(*it).count() * 2 <= sites.len()) {
+                    for few in sites.iter().filter(|it| reached(*it).count() * 2 <= sites.len()) {
                         history
                             .note_minority(*few, world.now()..world.now() + lasts + FOUND_WITHIN);
                     }
