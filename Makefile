@@ -66,7 +66,7 @@ test-otel: ## The tests of the feature `otel`
 	$(CARGO) test --features otel --lib --test it -- otel:: traces::
 
 # Each part is a target that also runs alone. .github/workflows/nightly.yml has the same list.
-PARTS ?= check-macos doc openapi test-otel test-long redis-suite packaging debian containers upgrade \
+PARTS ?= check-macos doc openapi test-otel test-long redis-suite frameworks packaging debian containers upgrade \
 	sim faults forgetting dataset join traffic \
 	kills power-cuts syscalls damage large-log \
 	increments expiry hostile churn floors resident \
@@ -129,16 +129,27 @@ deny: ## Check the dependencies: bans, licences and sources, by deny.toml (CHECK
 	fi; \
 	cargo-deny --log-level error check --hide-inclusion-graph $(CHECKS)
 
-# Needs Python 3, Node.js 20 and redis-server.
+# Needs Python 3, Node.js 20, Sidekiq and redis-server.
 .PHONY: redis
 redis: ## Redis clients and frameworks against a node, and random commands beside redis-server
 	$(BUILD)
 	tests/redis/clients/run
 	tests/redis/differential
 
+# Both need the same as `make redis`.
+.PHONY: frameworks
+frameworks: ## Task queues and other frameworks on three nodes, through a rolling restart
+	$(BUILD)
+	tests/redis/clients/cluster
+
+.PHONY: bullmq
+bullmq: ## The jobs per second of BullMQ on a node, beside redis-server
+	$(CARGO) build --profile dist
+	benches/bullmq.py --out $(RESULTS)/bullmq.md $(OPTIONS)
+
 # Needs Tcl.
 .PHONY: redis-suite
-redis-suite: ## The tests of Redis itself against a node (REDIS_SUITE: the source of Redis 7.2)
+redis-suite: ## The tests of Redis itself against a node (REDIS_SUITE: the source of Redis 7.4)
 	$(BUILD)
 	tests/redis/suite
 

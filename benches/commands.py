@@ -103,14 +103,21 @@ def clients(arguments):
         yield [Client(start_lally(lab)), Client(lab.redis())]
 
 
-def data(size):
+def data(size, has_field_expiry):
     """See commands.txt."""
     yield f"SET text {'x' * 100}"
     for key, form, count in [("MSET", "key:{0:08} " + VALUE, size), ("HSET h", "m:{0:08} " + VALUE, size),
                              ("SADD s", "m:{0:08}", size), ("RPUSH l", "m:{0:08}", size), ("ZADD z", "{0} m:{0:08}", size),
+                             ("BITFIELD bits", "SET u50 #{0} 1", size), ("PFADD hll", "m:{0:08}", size),
                              ("ZADD lex", "0 m:{0:08}", size), ("SADD s10", "m:{0:08}", 10), ("ZADD z10", "{0} m:{0:08}", 10)]:
         for first in range(0, count, 100):
             yield f"{key} " + " ".join(map(form.format, range(first, min(first + 100, count))))
+    yield from (f"XADD {key} 1-{number} f {VALUE}" for key in "xy" for number in range(size))
+    yield from ["XGROUP CREATE x g 0", "XGROUP CREATE x new 0"]
+    yield from ["XREADGROUP GROUP g c COUNT 100 STREAMS x >"] * (size // 100)
+    for number in range(size if has_field_expiry else 0):
+        yield f"HSET hx m:{number:08} {VALUE}"
+        yield f"HEXPIRE hx 9000 FIELDS 1 m:{number:08}"
 
 
 def measure_commands(arguments):
@@ -118,20 +125,25 @@ def measure_commands(arguments):
     lines = (pathlib.Path(__file__).parent / "commands.txt").read_text().splitlines()
     cases = [line.split(" | ") for line in lines if not line.startswith("#")]
     cases = [case for case in cases if any(part in case[1] for part in arguments.only)]
+    version = re.search(r"v=(\d+)\.(\d+)", subprocess.check_output(["redis-server", "--version"], text=True))
+    has_field_expiry = tuple(map(int, version.groups())) >= (7, 4)
+    if not has_field_expiry:
+        print("The expiry of fields is left out: it needs redis-server 7.4.")
+        cases = [case for case in cases if "hx" not in case[1].split()]
     rows, serial = {command: (growth, []) for growth, command, *_ in cases}, itertools.count()
     for size in arguments.sizes:
         with clients(arguments) as both:
             is_filled = False
             for growth, command, *restore in cases:
                 for client in [] if is_filled else both:
-                    client.fill(data(size))
+                    client.fill(data(size, has_field_expiry))
                 is_filled = not command.startswith("FLUSH")
                 count = COMMANDS_AT_ONCE if growth == "1" or (size <= 100 and growth == "n") else 1
                 rounds = 25 if growth == "1" else max(1, min(15, 100_000 // size))
                 times = []
                 for _ in range(rounds if is_filled else 1):
                     numbers = random.sample(range(size), count)
-                    filled = lambda form: [form.replace("#", f"{n:08}").replace("%", str(n)).replace("@", f":{next(serial)}") for n in numbers]
+                    filled = lambda form: [form.replace("{N}", str(size)).replace("#", f"{n:08}").replace("%", str(n)).replace("@", f":{next(serial)}") for n in numbers]
                     commands, afterwards = filled(command), [one for form in restore for one in filled(form)]
                     times.append([client.run(commands, 0.0005) / count for client in both])
                     for client in both if restore else []:

@@ -33,7 +33,7 @@ jobs:
           package-manager-cache: false
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run
-      - run: git clone --depth 1 --branch 7.2.5 https://github.com/redis/redis /tmp/redis
+      - run: git clone --depth 1 --branch 7.4.1 https://github.com/redis/redis /tmp/redis
       - run: apt-get install -y -qq tcl && make redis-suite
         env:
           REDIS_SUITE: /tmp/redis

@@ -16,7 +16,7 @@ jobs:
       fail-fast: false
       matrix:
         parts:
-          - check-macos doc openapi test-otel test-long redis-suite packaging debian containers upgrade
+          - check-macos doc openapi test-otel test-long redis-suite frameworks packaging debian containers upgrade
           - sim faults forgetting dataset join traffic
           - kills power-cuts syscalls damage large-log
           - increments expiry hostile
@@ -40,7 +40,7 @@ jobs:
           package-manager-cache: false
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD"
-      - run: git clone --depth 1 --branch 7.2.5 https://github.com/redis/redis /tmp/redis
+      - run: git clone --depth 1 --branch 7.4.1 https://github.com/redis/redis /tmp/redis
       - run: rustup component add clippy
       - run: make nightly
         env:

@@ -3,8 +3,11 @@
 /** Text, or the base64 encoding of any other bytes. */
 export type Bytes = string | { base64: string };
 
-/** A value as the node returns it. Redis clients also write scores of sorted sets, and elements of lists. */
-export type Stored = Bytes | { score: string } | { element: Bytes };
+/** A value as the node returns it. Redis clients also write scores of sorted sets, elements of lists, and streams. */
+export type Stored = Bytes | { score: string } | { element: Bytes } | OfStream;
+
+/** An entry of a stream, or its state, such as a consumer group. */
+export type OfStream = { entry: { id: string; fields: Bytes[] } } | { stream: string };
 
 export interface Member {
   id: string;

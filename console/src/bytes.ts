@@ -1,5 +1,5 @@
 // Keys and values: text, or any other bytes in base64.
-import type { Bytes, Stored } from "./api";
+import type { Bytes, OfStream, Stored } from "./api";
 
 export const isText = (bytes: Bytes): bytes is string => typeof bytes === "string";
 
@@ -7,12 +7,15 @@ export const isScore = (value?: Stored | null): value is { score: string } => !!
 
 export const isElement = (value?: Stored | null): value is { element: Bytes } => !!value && typeof value === "object" && "element" in value;
 
+export const isOfStream = (value?: Stored | null): value is OfStream => !!value && typeof value === "object" && ("entry" in value || "stream" in value);
+
 /** A score as a number. The node writes the infinite ones as `inf` and `-inf`. */
 export const scoreOf = ({ score }: { score: string }) => Number(score.replace("inf", "Infinity"));
 
 /** The bytes of a value or of an element of a list. A score is text, as Redis clients write it. */
 export function bytesOf(value: Stored): Bytes {
   if (isScore(value)) return String(scoreOf(value)).replace("Infinity", "inf");
+  if (isOfStream(value)) return "entry" in value ? JSON.stringify(value.entry.fields) : { base64: value.stream };
   return isElement(value) ? value.element : value;
 }
 

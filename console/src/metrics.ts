@@ -42,6 +42,8 @@ export interface Point {
   time: number;
   /** Requests per second, by call. */
   rates: number[];
+  /** Redis commands per second, by name. */
+  commands: Map<string, number>;
   /** The latency of half and of 99 % of the requests, in milliseconds. */
   p50: number | null;
   p99: number | null;
@@ -68,9 +70,12 @@ export function point(before: Metrics, now: Metrics, seconds: number, time: numb
   const isError = (labels: Record<string, string>) => counted(labels) && labels.status !== "success";
   const total = (name: string) => rate(`lally_${name}_total`, () => true);
   const reads = total("hits") + total("misses");
+  const commands = "lally_redis_commands_total";
+  const names = (now.get(commands) ?? []).map(({ labels }) => labels.command ?? "");
   return {
     time,
     rates: CALLS.map((call) => rate(requests, (labels) => labels.call === call)),
+    commands: new Map(names.map((name) => [name, rate(commands, (labels) => labels.command === name)])),
     p50: percentile(before, now, 0.5),
     p99: percentile(before, now, 0.99),
     errors: rate(requests, isError),
@@ -80,6 +85,15 @@ export function point(before: Metrics, now: Metrics, seconds: number, time: numb
     evicted: total("evicted"),
     expired: total("expired"),
   };
+}
+
+/** The Redis commands that were used most, in alphabetical order. */
+export function busiest(points: Point[], count: number): string[] {
+  const sums = new Map<string, number>();
+  for (const [name, rate] of points.flatMap((point) => [...point.commands])) {
+    if (rate > 0) sums.set(name, (sums.get(name) ?? 0) + rate);
+  }
+  return [...sums].sort(([, a], [, b]) => b - a).slice(0, count).map(([name]) => name).sort();
 }
 
 /** The upper limit of the bucket that has this share of the requests, in milliseconds. */

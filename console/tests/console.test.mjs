@@ -304,6 +304,14 @@ test("a sorted set is shown in the order of its scores, also beyond a page of th
   await done();
 });
 
+test("a stream shows its entries, without its groups", async () => {
+  await three.nodes[0].redis(["XGROUP", "CREATE", "orders", "g", "$", "MKSTREAM"], ["XADD", "orders", "5-1", "item", "tea"]);
+  const { page, done } = await open(`${three.nodes[0].url}/console`);
+  await find(page, "orders");
+  await hasRows(page, "Messages", ['5-1|["item","tea"]']);
+  await done();
+});
+
 test("keys of other databases, binary keys, counters and empty strings are shown", async () => {
   await three.nodes[0].redis(
     ["SELECT", "12"], ["SET", "empty", ""], ["INCRBY", "counter", "5"], ["SET", Buffer.of(0xff, 1), "binary key"],

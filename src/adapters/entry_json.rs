@@ -1,7 +1,8 @@
 //! Keys, values and timestamps in JSON, the same in the HTTP API, webhooks, log dumps and the quarantine.
 //!
 //! Text is a string. Other bytes are an object: `{"base64": "..."}`. So are the values that only Redis clients write: the
-//! score of a member of a sorted set is `{"score": "1.5"}`, and an element of a list is `{"element": ...}`.
+//! score of a member of a sorted set is `{"score": "1.5"}`, and an element of a list is `{"element": ...}`. An entry of a stream
+//! is `{"entry": {...}}`, and its other members are `{"stream": base64}`.
 //! A timestamp is RFC 3339 in UTC with nine decimal places, so that timestamps also sort as text.
 
 use std::borrow::Cow;
@@ -13,6 +14,7 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::domain::data::stream::{StreamEntry, StreamId};
 use crate::domain::{InvalidKey, Key, Score, Timestamp, Value, ValueKind};
 
 /// The only field of the object for bytes that are not text.
@@ -102,9 +104,42 @@ impl<'de> Visitor<'de> for BytesVisitor {
     }
 }
 
-/// The fields of the objects for scores and elements of lists.
+/// The fields of the objects for the values that only Redis clients write.
 const SCORE: &str = "score";
 const ELEMENT: &str = "element";
+const ENTRY: &str = "entry";
+const STREAM: &str = "stream";
+
+/// An entry of a stream in JSON.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct JsonEntry<'a> {
+    id: String,
+    #[serde(borrow)]
+    fields: Vec<JsonBytes<'a>>,
+    run: String,
+    previous: String,
+}
+
+impl<'a> JsonEntry<'a> {
+    fn of(value: &'a Value) -> Self {
+        let entry = StreamEntry::read(value.as_bytes());
+        Self {
+            id: entry.id.to_string(),
+            fields: entry.fields().map(JsonBytes::of_bytes).collect(),
+            run: format!("{:016x}", entry.run),
+            previous: entry.previous.to_string(),
+        }
+    }
+
+    fn to_value(&self) -> Option<Value> {
+        let [id, previous] = [&self.id, &self.previous].map(|it| StreamId::parse(it.as_bytes(), 0));
+        let (id, previous, run) = (id?, previous?, u64::from_str_radix(&self.run, 16).ok()?);
+        let fields: Vec<_> = self.fields.iter().map(JsonBytes::as_bytes).collect();
+        let is_valid = previous < id && fields.len().is_multiple_of(2);
+        is_valid.then(|| StreamEntry::value(id, run, previous, &fields))
+    }
+}
 
 /// A value in JSON.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,12 +147,15 @@ pub(crate) enum JsonValue<'a> {
     Bytes(JsonBytes<'a>),
     Score(Score),
     Element(JsonBytes<'a>),
+    /// A member of a stream.
+    Stream(Value),
 }
 
 impl<'a> JsonValue<'a> {
     pub(crate) fn of(value: &'a Value) -> Self {
         match (value.kind(), value.as_text(), value.as_score()) {
             (ValueKind::Element, ..) => Self::Element(JsonBytes::of_bytes(value.as_bytes())),
+            (kind, ..) if kind.is_of_stream() => Self::Stream(value.clone()),
             (_, _, Some(score)) => Self::Score(score),
             (_, Some(text), _) => Self::Bytes(JsonBytes::Text(text.into())),
             _ => Self::Bytes(JsonBytes::Binary(value.as_bytes().into())),
@@ -130,6 +168,7 @@ impl<'a> JsonValue<'a> {
             Self::Bytes(JsonBytes::Binary(bytes)) => Value::binary(bytes),
             Self::Score(score) => Value::score(*score),
             Self::Element(element) => Value::element(element.as_bytes()),
+            Self::Stream(value) => value.clone(),
         }
     }
 
@@ -138,6 +177,7 @@ impl<'a> JsonValue<'a> {
         match self {
             Self::Bytes(bytes) | Self::Element(bytes) => bytes.as_bytes().into(),
             Self::Score(score) => score.to_string().into_bytes().into(),
+            Self::Stream(_) => serde_json::to_vec(self).unwrap_or_default().into(),
         }
     }
 
@@ -146,6 +186,7 @@ impl<'a> JsonValue<'a> {
             Self::Bytes(bytes) => JsonValue::Bytes(bytes.into_owned()),
             Self::Score(score) => JsonValue::Score(score),
             Self::Element(element) => JsonValue::Element(element.into_owned()),
+            Self::Stream(value) => JsonValue::Stream(value),
         }
     }
 }
@@ -154,11 +195,17 @@ impl Serialize for JsonValue<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut object = match self {
             Self::Bytes(bytes) => return bytes.serialize(serializer),
-            Self::Score(_) | Self::Element(_) => serializer.serialize_map(Some(1))?,
+            _ => serializer.serialize_map(Some(1))?,
         };
         match self {
             Self::Score(score) => object.serialize_entry(SCORE, &score.to_string())?,
             Self::Element(bytes) | Self::Bytes(bytes) => object.serialize_entry(ELEMENT, bytes)?,
+            Self::Stream(value) if value.kind() == ValueKind::StreamEntry => {
+                object.serialize_entry(ENTRY, &JsonEntry::of(value))?;
+            }
+            Self::Stream(value) => {
+                object.serialize_entry(STREAM, &STANDARD.encode(value.as_bytes()))?;
+            }
         }
         object.end()
     }
@@ -196,6 +243,20 @@ impl<'de> Visitor<'de> for ValueVisitor {
                 JsonValue::Bytes(JsonBytes::Binary(decoded::<A::Error>(&text)?.into()))
             }
             ELEMENT => JsonValue::Element(object.next_value()?),
+            ENTRY => {
+                let wrong = || {
+                    A::Error::custom(
+                        "invalid entry of a stream; use XADD, or a line of lally export",
+                    )
+                };
+                JsonValue::Stream(
+                    object.next_value::<JsonEntry<'_>>()?.to_value().ok_or_else(wrong)?,
+                )
+            }
+            STREAM => {
+                let text = object.next_value::<Cow<'_, str>>()?;
+                JsonValue::Stream(Value::stream_state(&decoded::<A::Error>(&text)?))
+            }
             SCORE => {
                 let text = object.next_value::<Cow<'_, str>>()?;
                 let score = text.parse().ok().and_then(Score::new);

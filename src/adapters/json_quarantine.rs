@@ -57,7 +57,9 @@ impl JsonQuarantine {
             let line = Line {
                 key: JsonBytes::of_key(key),
                 member: member.map(JsonBytes::of_bytes),
-                value: value.filter(|value| value.is_written()).map(JsonValue::of),
+                value: value
+                    .filter(|it| it.is_written() || (entry.is_page() && !it.is_freed()))
+                    .map(JsonValue::of),
                 sum: value.and_then(Value::as_sum),
                 timestamp: time_text(entry.version.timestamp),
                 node: entry.version.node.to_string(),

@@ -22,8 +22,7 @@ use super::entry_json::{JsonBytes, JsonValue, time_text};
 /// The maximum length of a line. JSON may take six bytes for one byte of a value, a member or a key.
 pub const MAX_LINE_BYTES: u64 = 6 * (2 * MAX_VALUE_BYTES as u64 + 72 * 1_024);
 
-const KINDS: &str =
-    "write, freed, lifetime, tombstone, floor, clock_bound, horizon, expunged or restamped";
+const KINDS: &str = "write, bits, registers, freed, lifetime, tombstone, floor, clock_bound, horizon, expunged or restamped";
 
 /// The fields, in the order in which they are written.
 #[derive(Debug, Serialize, Deserialize)]
@@ -83,8 +82,9 @@ pub fn encode(record: &LogRecord, out: &mut Vec<u8>) {
             let kind = match entry.value() {
                 None if entry.stated_time().is_some() => "floor",
                 None => "tombstone",
-                Some(value) if value.kind() == ValueKind::Lifetime => "lifetime",
+                Some(value) if value.is_lifetime() => "lifetime",
                 Some(value) if value.is_freed() => "freed",
+                Some(value) if value.kind().is_page() => kind_name(value.kind()),
                 Some(_) => "write",
             };
             let Version { timestamp, node } = entry.version;
@@ -111,11 +111,13 @@ pub fn encode(record: &LogRecord, out: &mut Vec<u8>) {
         kind: kind.into(),
         key: key.map(JsonBytes::of_key),
         member: member.map(JsonBytes::of_bytes),
-        share: key.and_then(Key::share).map(|share| Share {
+        share: key.and_then(Key::share).filter(|_| kind != "lifetime").map(|share| Share {
             node: share.node.to_string().into(),
             begun: time_text(share.begun).into(),
         }),
-        value: value.filter(|value| value.is_written()).map(JsonValue::of),
+        value: value
+            .filter(|it| it.is_written() || matches!(kind, "bits" | "registers"))
+            .map(JsonValue::of),
         sum: value.and_then(Value::as_sum),
         after: value.and_then(Value::after).map(|after| time_text(after).into()),
         was: freed.map(|value| kind_name(value.kind()).into()),
@@ -150,6 +152,9 @@ pub fn decode(line: &[u8]) -> Result<LogRecord, String> {
     let fields = match line.kind.as_ref() {
         "write" => {
             "key, value, timestamp and node, and perhaps expires or member; or key, share, sum, timestamp and node"
+        }
+        "bits" | "registers" => {
+            "key, member, a page as value, timestamp and node, and perhaps share"
         }
         "freed" => "key, was, timestamp and node, and perhaps hash and expires",
         "lifetime" => "key, timestamp and node, and perhaps expires",
@@ -212,7 +217,15 @@ pub fn decode(line: &[u8]) -> Result<LogRecord, String> {
         ("freed", None) => Entry::live(version, freed(&line, until).ok_or_else(expected)?),
         ("lifetime", None) => {
             let after = line.after.as_deref().map(parse).transpose()?;
-            Entry::live(version, Value::later_lifetime(after, until))
+            if key.member().is_some() {
+                key = key.with_share(ShareId::LIFETIME);
+                Entry::live(version, Value::field_lifetime(after.unwrap_or_default(), until))
+            } else {
+                Entry::live(version, Value::later_lifetime(after, until))
+            }
+        }
+        (name @ ("bits" | "registers"), Some(page)) if line.member.is_some() => {
+            Entry::live(version, page_of(name, &page.to_bytes()).ok_or_else(expected)?)
         }
         ("tombstone" | "floor", None) => {
             Entry::removal(version, line.through.as_deref().map(parse).transpose()?)
@@ -234,18 +247,29 @@ const fn kind_name(kind: ValueKind) -> &'static str {
         ValueKind::Sum => "sum",
         ValueKind::Score => "score",
         ValueKind::Element => "element",
-        ValueKind::Binary | ValueKind::Lifetime => "binary",
+        ValueKind::StreamEntry => "entry",
+        ValueKind::StreamState => "stream",
+        ValueKind::Bits => "bits",
+        ValueKind::Registers => "registers",
+        ValueKind::Binary | ValueKind::Lifetime | ValueKind::FieldLifetime => "binary",
     }
+}
+
+fn page_of(name: &str, bytes: &[u8]) -> Option<Value> {
+    Value::of_kind(if name == "bits" { ValueKind::Bits } else { ValueKind::Registers }, bytes)
 }
 
 fn freed(line: &Line<'_>, until: Option<Timestamp>) -> Option<Value> {
     let was = match line.was.as_deref()? {
         "text" => Value::new(""),
         "binary" => Value::binary(&[]),
+        name @ ("bits" | "registers") => page_of(name, &[0, 0])?,
         "nothing" => Value::nothing(),
         "sum" => Value::sum(0),
         "score" => Value::score(Score::MIN),
         "element" => Value::element(&[]),
+        "entry" => Value::of_kind(ValueKind::StreamEntry, &[])?,
+        "stream" => Value::stream_state(&[]),
         _ => return None,
     };
     let digits = line.hash.as_deref().unwrap_or_default();

@@ -231,12 +231,15 @@ impl ClientApi for Coordinator {
         Ok(result.answer.achieved.saturating_sub(1))
     }
 
-    async fn set_eviction(&self, policy: Option<Eviction>) -> Result<(), ClientError> {
+    async fn set_setting(
+        &self,
+        setting: InternalKey,
+        value: Option<String>,
+    ) -> Result<(), ClientError> {
         let options = RequestOptions { quorum: Some(QuorumSpec::All), ..RequestOptions::default() };
         let deadline = self.check_request(&options, &self.live.limits())?;
-        let content =
-            policy.map_or(Content::Tombstone, |it| Content::Live(Value::new(it.to_string())));
-        let command = Command::Write(InternalKey::Eviction.key(), content, None);
+        let content = value.map_or(Content::Tombstone, |it| Content::Live(Value::new(it)));
+        let command = Command::Write(setting.key(), content, None);
         // Members that do not answer get it later.
         self.write(command, options, deadline, Duration::ZERO).await.map(drop)
     }

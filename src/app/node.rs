@@ -41,6 +41,7 @@ use crate::app::runtime::lifecycle::{Lifecycle, LifecycleStage};
 use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::settings::NodeSettings;
 use crate::app::runtime::tasks::Tasks;
+use crate::app::watching::notifier::Notifier;
 use crate::app::write::write_path::{WritePath, WriteState};
 use crate::domain::{Member, NodeId, Pressure, Start, Timestamp};
 use crate::ports::{ClientApi, LogError, NodeMetadata, Programs, Replayed, ReplicaApi};
@@ -321,6 +322,8 @@ impl Node {
 
     /// Sets the adapter whose programs this node runs, also for clients of other nodes. Only the first call has an effect.
     pub fn run_programs_of(&self, programs: Arc<dyn Programs>) {
+        let notifier = Notifier::new(Arc::clone(&programs), &self.coordinator.writes);
+        self.replica.feed.notifier.get_or_init(|| notifier);
         self.coordinator.writes.state.programs.get_or_init(|| programs);
     }
 

@@ -34,6 +34,8 @@ impl Coordinator {
             memory_limit: self.live.limits().max_memory,
             memory_state: self.writes.memory.state(),
             eviction: self.writes.memory.eviction(),
+            events: self.replica.store().events(),
+            databases: self.replica.store().databases(),
             lookups: self.writes.memory.lookups(),
             evicted: self.evicted(),
             delayed_writes: self.writes.memory.delayed(),

@@ -7,7 +7,7 @@
 //! Versions are unique by construction. If two entries share one anyway, for example because a data directory
 //! was cloned, a fixed order of their contents decides. So replicas still end up equal.
 
-use super::{Floor, InternalKey, Key, Timestamp, Value, ValueKind, Version};
+use super::{Floor, InternalKey, Key, ShareId, Timestamp, Value, ValueKind, Version};
 
 /// The register of a key that an entry belongs to. `data/merge.rs` explains how they work together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -90,6 +90,11 @@ impl Entry {
         self.value().is_some_and(Value::is_freed)
     }
 
+    /// Whether it is a page of a string. To clients, that is a change of the key, and no member.
+    pub fn is_page(&self) -> bool {
+        self.value().is_some_and(|value| value.kind().is_page())
+    }
+
     /// The register that it belongs to.
     pub fn part(&self) -> Part {
         let is_lifetime = self.value().is_some_and(|value| value.kind() == ValueKind::Lifetime);
@@ -147,7 +152,7 @@ impl Entry {
 
 /// See [`KeyedEntry::effective_time`].
 pub fn effective_time(key: &Key, entry: &Entry) -> Timestamp {
-    let share = key.share().filter(|_| !entry.is_tombstone());
+    let share = key.share().filter(|it| !entry.is_tombstone() && *it != ShareId::LIFETIME);
     share.map_or(entry.version.timestamp, |share| share.begun)
 }
 

@@ -28,9 +28,11 @@ impl KeyType {
     /// The type of a key with a member of this kind.
     pub(super) const fn of_kind(kind: ValueKind) -> Self {
         match kind {
+            ValueKind::Bits | ValueKind::Registers => Self::Value,
             ValueKind::Nothing => Self::Set,
             ValueKind::Score => Self::SortedSet,
             ValueKind::Element => Self::List,
+            ValueKind::StreamEntry | ValueKind::StreamState => Self::Stream,
             _ => Self::Map,
         }
     }
@@ -64,6 +66,8 @@ pub enum KeyType {
     SortedSet,
     /// Its members are positions, and have elements.
     List,
+    /// Its members are entries and consumer groups.
+    Stream,
 }
 
 /// A value that a reader finds.
@@ -73,4 +77,6 @@ pub struct Found {
     pub value: Value,
     /// When it was last changed.
     pub timestamp: Timestamp,
+    /// When it expires, if it is a field with an expiry of its own.
+    pub expires: Option<Timestamp>,
 }

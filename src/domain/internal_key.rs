@@ -12,6 +12,10 @@ pub(super) const PREFIX: &[u8] = b"\0lally\0";
 pub enum InternalKey {
     /// Its tombstone is the *flush mark* of this database: it covers all entries there that are not newer.
     Flush(u32),
+    /// A hash with the libraries of Redis functions, by their names.
+    Functions,
+    /// The [keyspace events](super::Events) that are turned on.
+    Events,
     /// The name of the [policy](super::Eviction) that was set at run time.
     Eviction,
     /// The number of keys that were evicted.
@@ -28,6 +32,8 @@ impl InternalKey {
     pub fn key(self) -> Key {
         let name = match self {
             Self::Flush(database) => format!("flush/{database}"),
+            Self::Functions => "functions".to_owned(),
+            Self::Events => "events".to_owned(),
             Self::Eviction => "eviction".to_owned(),
             Self::Evicted => "evicted".to_owned(),
         };
@@ -47,6 +53,8 @@ impl InternalKey {
     /// What the key with these bytes stands for, if it is one that this release knows.
     pub fn of(key: &[u8]) -> Option<Self> {
         match key.strip_prefix(PREFIX)? {
+            b"functions" => Some(Self::Functions),
+            b"events" => Some(Self::Events),
             b"eviction" => Some(Self::Eviction),
             b"evicted" => Some(Self::Evicted),
             name => {

@@ -60,6 +60,11 @@ pub struct ShareId {
     pub begun: Timestamp,
 }
 
+impl ShareId {
+    /// No share, but the name of the lifetime of a field. It comes before all shares.
+    pub const LIFETIME: Self = Self { node: NodeId::new(0), begun: Timestamp::ZERO };
+}
+
 impl Key {
     /// A key with a copy of these bytes.
     ///

@@ -1,12 +1,12 @@
 //! `KeyState`: some entries of a key, as nodes send them to each other, and what a reader finds in them.
 //!
-//! It is a part of a [`Record`](super::Record), and is [merged](KeyState::merge) as one.
+//! It is a part of a [`Record`], and is [merged](KeyState::merge) as one.
 
 use std::collections::BTreeMap;
 
-use super::data::{Cell, counter};
+use super::data::{Cell, FieldLife, counter};
 use super::entry::effective_time;
-use super::{Entry, Found, Key, KeyedEntry, Life, Part, Timestamp, Version};
+use super::{Entry, Found, Key, KeyedEntry, Life, Part, Record, ShareId, Timestamp, Version};
 
 /// The entries of one key, or some of them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -98,27 +98,37 @@ impl KeyState {
         self.life().includes_own(own.version.timestamp, now).then_some(own)
     }
 
+    /// What the lifetime of the field says that this part belongs to.
+    pub(super) fn field_life(&self, part: &Key) -> FieldLife {
+        let entry = self.parts.get(&part.with_share(ShareId::LIFETIME));
+        entry
+            .and_then(|it| FieldLife::of(&Cell::of(it, Some(ShareId::LIFETIME))))
+            .unwrap_or_default()
+    }
+
     /// The parts that have a value now, in order.
     fn live_parts(&self, now: Timestamp) -> impl Iterator<Item = (&Key, &Entry)> {
         let life = self.life();
         self.parts.iter().filter(move |(key, entry)| {
-            has_value(entry) && life.includes(effective_time(key, entry), now)
+            has_value(entry) && !entry.is_page() && life.includes(effective_time(key, entry), now)
         })
     }
 
     /// What a reader of the key finds, or of this member. The clock is only read if the key expires, or has parts.
     pub fn found(&self, cell: &Key, now: impl FnOnce() -> Timestamp) -> Option<Found> {
         if self.parts.is_empty() {
-            return found(
-                self.live(now).filter(|_| !cell.is_part()).map(|own| (cell, own)).into_iter(),
-            );
+            let own = self.live(now).filter(|_| !cell.is_part())?;
+            return Some(counter::found(&Cell::of(own, None), std::iter::empty(), Some(own)));
         }
         let now = now();
+        if !cell.is_part() && self.parts.values().any(Entry::is_page) {
+            let mut record = Record::new(cell.as_bytes());
+            record.merge_all(&self.clone().into_keyed(cell).collect::<Vec<_>>());
+            return record.found(None, now);
+        }
         let own = self.live(|| now).filter(|_| !cell.is_part()).map(|own| (cell, own));
-        found(
-            own.into_iter()
-                .chain(self.live_parts(now).filter(|(key, _)| key.member() == cell.member())),
-        )
+        let parts = self.live_parts(now).filter(|(key, _)| key.member() == cell.member());
+        found(&own.into_iter().chain(parts).collect::<Vec<_>>(), now)
     }
 
     /// The members that live now, in order, each with its value.
@@ -126,9 +136,7 @@ impl KeyState {
         let parts: Vec<_> =
             self.live_parts(now).filter(|(key, _)| key.member().is_some()).collect();
         let members = parts.chunk_by(|(a, _), (b, _)| a.member() == b.member());
-        members
-            .filter_map(|parts| Some((parts.first()?.0.cell(), found(parts.iter().copied())?)))
-            .collect()
+        members.filter_map(|parts| Some((parts.first()?.0.cell(), found(parts, now)?))).collect()
     }
 }
 
@@ -137,10 +145,13 @@ fn has_value(entry: &Entry) -> bool {
 }
 
 /// What a reader finds in the live entry and shares of a key or member.
-fn found<'a>(mut entries: impl Iterator<Item = (&'a Key, &'a Entry)>) -> Option<Found> {
-    let (key, first) = entries.next()?;
-    let shares = entries.map(|(key, entry)| Cell::of(entry, key.share()));
-    Some(counter::found(&Cell::of(first, key.share()), shares, Some(first)))
+fn found(entries: &[(&Key, &Entry)], now: Timestamp) -> Option<Found> {
+    let cells = entries.iter().map(|(key, entry)| (Cell::of(entry, key.share()), *entry));
+    let life = cells.clone().find_map(|(cell, _)| FieldLife::of(&cell)).unwrap_or_default();
+    let mut cells = cells.filter(|(cell, _)| cell.counts_from(life.start(now)));
+    let expires = cells.clone().find_map(|(cell, _)| life.expires(&cell));
+    let (first, entry) = cells.next()?;
+    Some(Found { expires, ..counter::found(&first, cells.map(|(cell, _)| cell), Some(entry)) })
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 //! other nodes are never refused. If replicas dropped entries that others keep, they would differ for ever.
 //! Replicas of Redis ignore `maxmemory` for the same reason.
 
-use super::{Content, Entry, Key, Value};
+use super::{Content, Entry, Key, Value, ValueKind};
 
 /// What a record takes in the maps of a store: a hash, a pointer and a control byte, in maps that are about 60 % full.
 const SLOT_BYTES: usize = 36;
@@ -73,6 +73,9 @@ impl MemoryLimit {
         content: &Content,
     ) -> Result<(), MemoryFull> {
         let Some(limit_bytes) = self.0 else { return Ok(()) };
+        // Consumers must be able to empty a stream that has filled the memory.
+        let is_progress = content.value().is_some_and(|it| it.kind() == ValueKind::StreamState);
+        let used = used.saturating_sub(if is_progress { limit_bytes / 4 } else { 0 });
         if content.value().is_none() {
             return Ok(());
         }

@@ -18,6 +18,7 @@ pub mod data;
 mod database;
 mod digest;
 mod entry;
+mod events;
 mod eviction;
 mod expiry_queue;
 #[cfg(test)]
@@ -78,6 +79,7 @@ pub use digest::{
     KeyHash, PARTITION_BUCKETS, SLICES,
 };
 pub use entry::{Content, Entry, KeyedEntry, Part, effective_time};
+pub use events::{Event, EventClass, Events, UnknownEventClass};
 pub use eviction::{Eviction, UnknownEviction, Usage};
 pub use expiry_queue::ExpiryQueue;
 pub use forget_member::{CannotForget, Forgotten};

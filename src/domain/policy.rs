@@ -3,6 +3,7 @@
 //! An operation is refused if any rule matches it. The first such rule gives the reason. The rules are plain values, so that
 //! they can go with a command to the node that executes it.
 
+use super::data::pages::written_len;
 use super::{Key, KeyFilter, Value, without_database};
 
 /// Kinds of operations.
@@ -63,7 +64,7 @@ impl Policy {
             return None;
         }
         let name = String::from_utf8_lossy(without_database(key.as_bytes()));
-        let length = value.map_or(0, |value| value.as_bytes().len());
+        let length = value.map_or(0, |value| written_len(key, value));
         let rule = self.rules.iter().find(|rule| rule.refuses(kind, &name, length))?;
         Some(rule.reason.clone().unwrap_or_else(|| rule.describe(kind, length)))
     }

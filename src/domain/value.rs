@@ -37,9 +37,29 @@ pub enum ValueKind {
     Score = 6,
     /// An element of a list. Its member is its position.
     Element = 7,
+    /// An [entry of a stream](super::data::stream::StreamEntry).
+    StreamEntry = 8,
+    /// Any other member of a stream, such as a consumer group.
+    StreamState = 9,
+    /// A page of a bitmap, or a share of one.
+    Bits = 10,
+    /// A share of a page of a `HyperLogLog`.
+    Registers = 11,
+    /// The lifetime of a field of a hash: the end of its life before, 8 bytes.
+    FieldLifetime = 12,
 }
 
 impl ValueKind {
+    /// Whether the members of streams have it.
+    pub const fn is_of_stream(self) -> bool {
+        matches!(self, Self::StreamEntry | Self::StreamState)
+    }
+
+    /// Whether it is a page of a string.
+    pub const fn is_page(self) -> bool {
+        matches!(self, Self::Bits | Self::Registers)
+    }
+
     /// The kind of a value with this [form](Value::form).
     pub(super) const fn of_form(form: u8) -> Self {
         match form & !FREED_FORM {
@@ -49,6 +69,11 @@ impl ValueKind {
             5 => Self::Lifetime,
             6 => Self::Score,
             7 => Self::Element,
+            8 => Self::StreamEntry,
+            9 => Self::StreamState,
+            10 => Self::Bits,
+            11 => Self::Registers,
+            12 => Self::FieldLifetime,
             _ => Self::Binary,
         }
     }
@@ -126,6 +151,11 @@ impl Value {
         Self::build(ValueKind::Element as u8, bytes, None)
     }
 
+    /// A member of a stream that is not an entry, with a copy of these bytes.
+    pub fn stream_state(bytes: &[u8]) -> Self {
+        Self::build(ValueKind::StreamState as u8, bytes, None)
+    }
+
     /// A lifetime that ends at this time, or never.
     pub fn lifetime(until: Option<Timestamp>) -> Self {
         Self::later_lifetime(None, until)
@@ -139,15 +169,20 @@ impl Value {
         Self::build(ValueKind::Lifetime as u8, after, until)
     }
 
+    /// The same for a field of a hash.
+    pub fn field_lifetime(after: Timestamp, until: Option<Timestamp>) -> Self {
+        Self::build(ValueKind::FieldLifetime as u8, &after.as_nanos().to_le_bytes(), until)
+    }
+
     /// A value that expires, if `until` says when. `form` and `bytes` are those of another value. `None` if no
     /// value has them.
     pub fn from_parts(form: u32, bytes: &[u8], until: Option<Timestamp>) -> Option<Self> {
         let form = u8::try_from(form).ok()?;
         let is_freed = form & FREED_FORM != 0;
         let is_valid = match form & !FREED_FORM {
-            0 | 2..=4 | 6 | 7 if is_freed => matches!(bytes.len(), 0 | 8),
+            0 | 2..=4 | 6..=9 if is_freed => matches!(bytes.len(), 0 | 8),
             0 => std::str::from_utf8(bytes).is_ok(),
-            2 | 7 => true,
+            2 | 7..=9 => true,
             3 => bytes.is_empty(),
             4 => bytes.len() == 8,
             6 => bytes
@@ -155,6 +190,9 @@ impl Value {
                 .and_then(|bytes| Score::new(f64::from_le_bytes(*bytes)))
                 .is_some(),
             5 => !is_freed && matches!(bytes.len(), 0 | 8),
+            10 | 11 if is_freed => matches!(bytes.len(), 0 | 8),
+            10 | 11 => super::data::pages::is_valid(bytes),
+            12 => !is_freed && bytes.len() == 8,
             _ => false,
         };
         is_valid.then(|| Self::build(form, bytes, until))
@@ -179,15 +217,21 @@ impl Value {
         Self::build(self.form(), self.as_bytes(), until)
     }
 
-    /// What stays of a value after its key has expired.
+    /// What stays of a value after its key has expired. A lifetime stays as it is.
     #[must_use]
     pub fn freed(&self) -> Self {
+        if self.is_lifetime() {
+            return self.clone();
+        }
         Self::build(self.form() | FREED_FORM, &self.hash().to_le_bytes(), self.until())
     }
 
     /// What stays of a freed value whose key lives longer than expected. Any copy that has the bytes replaces it.
     #[must_use]
     pub fn lost(&self) -> Self {
+        if self.is_lifetime() {
+            return self.clone();
+        }
         Self::build(self.form() | FREED_FORM, &[], self.until())
     }
 
@@ -209,10 +253,17 @@ impl Value {
         self.form() & FREED_FORM != 0
     }
 
-    /// Whether a client wrote this: text, other bytes, a score or an element of a list.
+    /// Whether a client wrote this: text, other bytes, a score, an element of a list, or a member of a stream.
     pub fn is_written(&self) -> bool {
         use ValueKind::{Binary, Element, Score, Text};
-        !self.is_freed() && matches!(self.kind(), Text | Binary | Score | Element)
+        !self.is_freed()
+            && (matches!(self.kind(), Text | Binary | Score | Element)
+                || self.kind().is_of_stream())
+    }
+
+    /// Whether it is the lifetime of a key or of a field.
+    pub fn is_lifetime(&self) -> bool {
+        matches!(self.kind(), ValueKind::Lifetime | ValueKind::FieldLifetime)
     }
 
     /// Whether it was freed although the key lives.
@@ -263,7 +314,7 @@ impl Value {
 
     /// If it is a lifetime: the end of the life before.
     pub fn after(&self) -> Option<Timestamp> {
-        let bytes = self.as_bytes().first_chunk().filter(|_| self.kind() == ValueKind::Lifetime);
+        let bytes = self.as_bytes().first_chunk().filter(|_| self.is_lifetime());
         bytes.map(|bytes| Timestamp::from_nanos(u64::from_le_bytes(*bytes)))
     }
 

@@ -1,6 +1,6 @@
 //! Numbers that take few bytes if they are small: LEB128, with the zigzag encoding of Protocol Buffers for signs.
 //!
-//! Only for bytes that this process has written itself. Bytes that are missing read as zeros.
+//! Reading never fails: bytes that are missing read as zeros.
 
 /// Appends a number.
 #[inline]

@@ -1,6 +1,6 @@
 //! What a node does with an entry that it receives.
 
-use super::{Entry, KeyState, KeyedEntry, Part, Timestamp, Version};
+use super::{Entry, KeyState, KeyedEntry, Part, ShareId, Timestamp, Version};
 
 /// How an entry stands to what a node holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +45,9 @@ impl KeyState {
             return false;
         }
         if held.key.is_part() {
-            return !self.life().includes(time, now);
+            let is_value = held.key.share() != Some(ShareId::LIFETIME);
+            return !self.life().includes(time, now)
+                || (is_value && time < self.field_life(&held.key).start(now));
         }
         self.live(|| now).is_none()
     }

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::domain::{
-    CannotForget, Eviction, Forgotten, Home, Key, KeyPage, Member, NodeId, QuorumSpec, StopRisk,
+    CannotForget, Forgotten, Home, InternalKey, Key, KeyPage, Member, NodeId, QuorumSpec, StopRisk,
     Timestamp, TraceContext, Value,
 };
 
@@ -83,19 +83,23 @@ pub trait ClientApi: Send + Sync + 'static {
         options: RequestOptions,
     ) -> Result<u32, ClientError>;
 
-    /// Sets the eviction policy of the cluster, durably. It wins over the configuration of each node, until it is set to `None`.
+    /// Changes a setting of the cluster, durably. It wins over the configuration of each node, until it is set to `None`.
     /// Members that are down get it later. Not cancel safe.
     ///
     /// # Errors
     /// As for [`add`](Self::add).
-    async fn set_eviction(&self, policy: Option<Eviction>) -> Result<(), ClientError>;
+    async fn set_setting(
+        &self,
+        setting: InternalKey,
+        value: Option<String>,
+    ) -> Result<(), ClientError>;
 
     /// Asks [`Programs::answer`](super::Programs::answer) on the other members that are up. Returns the answers that come within
     /// 250 ms. A member that has let that time pass is not waited for until it answers again.
     async fn ask_all(&self, question: Bytes) -> Vec<Bytes>;
 
     /// Waits until one of these keys exists. The clients of all nodes that wait for a key are woken one after
-    /// the other, the first one first.
+    /// the other, the first one first. A member stands for [something in a stream](crate::domain::data::stream::Awaited).
     fn wait_for_change(&self, keys: Vec<Key>) -> Box<dyn ChangeWaiter>;
 
     /// Changes of keys on this node, from any source.

@@ -49,7 +49,7 @@ pub use packet::{
     Ack, Call, Commit, Exception, Lane, LineMessage, Message, Packet, Relay, Request, Response,
 };
 pub use peer_stats::{ConnectionStats, Holdings, PeerStats, ReplyTimes};
-pub use program::{Program, ProgramAnswer, Programs, Transaction};
+pub use program::{Invalidation, Program, ProgramAnswer, Programs, Transaction};
 pub use quarantine::{Quarantine, QuarantineError};
 pub use replica::{
     ApplyContext, ApplyError, Caller, Certification, EntryChunk, EntryStream, MAX_FETCHED,

@@ -7,9 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::domain::data::Unpacked;
+use crate::domain::data::stream::StreamWriter;
+use crate::domain::data::{PageWrite, Unpacked};
 use crate::domain::{
-    Cursor, Found, Key, KeyPage, KeyType, OpKind, Record, Timestamp, Value, Version,
+    Cursor, EventClass, Events, Found, Key, KeyPage, KeyType, OpKind, Record, Timestamp, Value,
+    Version,
 };
 
 use super::{ClientError, Listing, Verdict, WaitTimes};
@@ -56,6 +58,27 @@ pub trait Programs: Send + Sync + 'static {
 
     /// Answers a question of another node (see [`ClientApi::ask_all`](super::ClientApi::ask_all)). Must not block.
     fn answer(&self, question: &Bytes) -> Bytes;
+
+    /// The message for a keyspace event, for the channels that are turned on.
+    fn event_message(&self, events: Events, name: &str, key: &Key) -> Bytes;
+
+    /// Whether any client may keep copies of keys. If not, nothing needs to be [invalidated](Self::invalidate). Must be cheap.
+    fn has_caches(&self) -> bool;
+
+    /// Tells the clients of this node that their copies are stale. The change must be in the store. Must not block.
+    fn invalidate(&self, stale: Invalidation<'_>);
+
+    /// A message that does the same on other nodes, if their clients need it.
+    fn invalidation_message(&self, stale: Invalidation<'_>) -> Option<Bytes>;
+}
+
+/// What has changed on a node.
+#[derive(Debug, Clone, Copy)]
+pub enum Invalidation<'a> {
+    /// These keys or parts. Each has the version of its write, if the change was one.
+    Keys(&'a [(&'a Key, Option<Version>)]),
+    /// Any key may have changed.
+    All,
 }
 
 /// The data, as a program sees it. What it writes it can read at once. Others see it when the log has accepted all of it.
@@ -91,8 +114,14 @@ pub trait Transaction {
     /// Counts a read by a client: a hit if it has found a live key, or a miss. A hit keeps the key from being evicted soon.
     fn note_read(&mut self, found: Option<&Record>);
 
+    /// Counts a hit or a miss that is no use of the key.
+    fn note_lookup(&mut self, is_found: bool);
+
     /// The version that the next write gets, or an earlier one that no write has. Pushes take their positions from it.
     fn next_version(&mut self) -> Version;
+
+    /// What the rules of streams need to know of this process.
+    fn stream_writer(&mut self) -> StreamWriter;
 
     /// The value of a key or a member, if it lives.
     fn get(&mut self, cell: &Key) -> Option<Found>;
@@ -135,7 +164,7 @@ pub trait Transaction {
     /// Removes a key with everything in it, or a member.
     fn remove(&mut self, cell: &Key);
 
-    /// Removes the elements of a list at these positions, which are in order. As far as possible, that writes one
+    /// Removes the elements of a list or a stream at these positions, which are in order. As far as possible, that writes one
     /// [floor](crate::domain::Floor).
     ///
     /// # Errors
@@ -152,11 +181,23 @@ pub trait Transaction {
     /// As for [`set`](Self::set), and if the value is not a number, or the result is too large.
     fn increment(&mut self, cell: &Key, by: i64) -> Result<i64, ClientError>;
 
-    /// Changes when a key that lives expires. `None` means never.
+    /// Changes pages of a bitmap or a `HyperLogLog`. The key keeps its expiry. The caller has checked its type and its length.
+    ///
+    /// # Errors
+    /// As for [`set`](Self::set), but some pages may have been written.
+    fn write_pages(&mut self, key: &Key, pages: Vec<PageWrite>) -> Result<(), ClientError>;
+
+    /// Changes when a live key or field expires. `None` means never.
     fn expire(&mut self, key: &Key, until: Option<Timestamp>);
 
     /// Hands a message to [`Programs::deliver`] on all live members, after the writes, if the program takes effect.
     fn publish(&mut self, message: Bytes);
+
+    /// The keyspace events that are turned on.
+    fn events(&self) -> Events;
+
+    /// [Publishes](Self::publish) a keyspace event, if its class is turned on. `new` needs no call.
+    fn notify(&mut self, class: EventClass, name: &str, key: &Key);
 
     /// Whether values may still be added.
     ///

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::domain::{
-    Digest, Eviction, Home, Member, MemberState, MemoryLimit, MemoryState, NodeId, Timestamp,
+    Digest, Events, Eviction, Home, Member, MemberState, MemoryLimit, MemoryState, NodeId,
+    Timestamp,
 };
 
 use super::{ConnectionStats, DeliveryStats, LogStats, Lookups, PeerStats};
@@ -86,6 +87,10 @@ pub struct NodeStats {
     pub memory_state: MemoryState,
     /// The policy that applies.
     pub eviction: Eviction,
+    /// The keyspace events that are turned on.
+    pub events: Events,
+    /// For each database: the number of its keys, and of those that will expire.
+    pub databases: Vec<(u64, u64)>,
     /// Reads by clients of this node.
     pub lookups: Lookups,
     /// Keys that the cluster has ever evicted.

@@ -1,7 +1,7 @@
 import type { ComponentChildren } from "preact";
 import { useRef, useState } from "preact/hooks";
 import { type Answer, type Cell, call } from "../api";
-import { byteLength, bytesOf, isElement, isScore, isText, size } from "../bytes";
+import { byteLength, bytesOf, isElement, isOfStream, isScore, isText, size } from "../bytes";
 import { Failure, Time, useTask } from "../parts";
 import { Editor } from "./editor";
 import { CopyButton, Value } from "./value";
@@ -19,7 +19,7 @@ interface Props {
 export function Content({ cell, canWrite, facts, buttons, onWritten }: Props) {
   const { key, member, timestamp } = cell;
   const value = cell.value === null || isScore(cell.value) ? member! : bytesOf(cell.value);
-  const canEdit = canWrite && cell.value !== null && !isScore(cell.value) && !isElement(cell.value);
+  const canEdit = canWrite && cell.value !== null && !isScore(cell.value) && !isElement(cell.value) && !isOfStream(cell.value);
   const [isEdited, setIsEdited] = useState(false);
   const { failure, run } = useTask();
   const last = useRef(Promise.resolve());

@@ -1,6 +1,6 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type ChangeEvent, watch } from "../api";
-import { databasePrefix, isElement, isScore, shown, shownKey } from "../bytes";
+import { databasePrefix, isElement, isOfStream, isScore, shown, shownKey } from "../bytes";
 import { DatabaseChoice, Failure, Time } from "../parts";
 import { useStatus } from "../status";
 
@@ -25,6 +25,7 @@ const WORDS: Record<string, string> = { add: "written", remove: "removed", expir
  * A removal does not say that it is from a list, so `lists` has the keys that got elements before.
  */
 function described({ key, member, value }: ChangeEvent, lists: Set<string>): Pick<Row, "member" | "value"> {
+  if (isOfStream(value)) return "entry" in value ? { member: value.entry.id, value: shown(value, 80) } : { member: "state of a stream", value: "" };
   const name = JSON.stringify(key);
   if (lists.size > KEPT_LISTS) lists.clear();
   if (isElement(value)) lists.add(name);

@@ -1,7 +1,7 @@
 import { type ComponentChildren, Fragment } from "preact";
 import { useMemo, useRef, useState } from "preact/hooks";
 import { type Answer, type Bytes, type MemberPage, type Stored, call } from "../api";
-import { counted, isElement, isSame, isScore, number, scoreOf, shown, wholeKey } from "../bytes";
+import { counted, isElement, isOfStream, isSame, isScore, number, scoreOf, shown, wholeKey } from "../bytes";
 import { Failure, useTask } from "../parts";
 import { Content } from "./content";
 import { Editor } from "./editor";
@@ -19,7 +19,11 @@ const TYPES = {
   set: { what: "element", region: "Elements", columns: ["Element"] },
   list: { what: "element", region: "Elements", columns: ["Index", "Element"] },
   "sorted set": { what: "member", region: "Members by score", columns: ["Rank", "Member", "Score"] },
+  stream: { what: "message", region: "Messages", columns: ["Id", "Fields"] },
 } as const;
+
+/** The entries of a stream come after this member. Its consumer groups come before. */
+const FIRST_ENTRY = { base64: "gA==" };
 
 type Row = MemberPage["members"][number];
 
@@ -28,7 +32,7 @@ export interface Members extends MemberPage {
   type: keyof typeof TYPES;
 }
 
-const typeOf = (value?: Stored | null) => (value === null ? "set" : isScore(value) ? "sorted set" : isElement(value) ? "list" : "map");
+const typeOf = (value?: Stored | null) => (value === null ? "set" : isScore(value) ? "sorted set" : isElement(value) ? "list" : isOfStream(value) ? "stream" : "map");
 
 /** A page of members, from the one after `after`. */
 export async function readMembers(key: Bytes, after?: Bytes): Promise<Members> {
@@ -36,6 +40,8 @@ export async function readMembers(key: Bytes, after?: Bytes): Promise<Members> {
   // All of them may have been removed, although more follow.
   if (page.members.length === 0 && page.next !== null) return readMembers(key, page.next);
   const all: Members = { ...page, type: typeOf(page.members[0]?.value) };
+  const first = page.members[0]?.value;
+  if (isOfStream(first) && "stream" in first) return { ...(await readMembers(key, FIRST_ENTRY)), type: "stream", expires: page.expires };
   while (all.type === "sorted set" && all.next !== null && all.members.length < SORTED_MEMBERS) {
     const more = await call<MemberPage>("POST", "/members", { key, after: all.next, limit: LARGEST_PAGE });
     all.members.push(...more.members);
@@ -61,7 +67,7 @@ interface Props {
   onSaved: () => void;
 }
 
-/** The members of a map, set, list or sorted set. One of them can be open. */
+/** The members of a map, set, list, sorted set or stream. One of them can be open. */
 export function MemberTable({ page, canWrite, facts, buttons, onChange, onSaved }: Props) {
   const { key, members, next, type } = page;
   const { what, region, columns } = TYPES[type];
@@ -109,7 +115,7 @@ export function MemberTable({ page, canWrite, facts, buttons, onChange, onSaved 
         <dt>Size</dt><dd>{next === null ? "" : "more than "}{counted(members.length, what)}</dd>
       </dl>
       <p class="buttons">
-        {canWrite && !isNumbered && <button onClick={() => setAsked("add")}>New {what}</button>}
+        {canWrite && (type === "map" || type === "set") && <button onClick={() => setAsked("add")}>New {what}</button>}
         {buttons}
       </p>
       {isSorted && next !== null && (
@@ -134,10 +140,10 @@ export function MemberTable({ page, canWrite, facts, buttons, onChange, onSaved 
                     <th scope="row">
                       <button aria-expanded={isOpen} onClick={() => setOpen(isOpen ? null : member)}>
                         {/* The member of a list is a position, which only gives the order. */}
-                        {isElement(value) ? shown(value, 80) : isOpen && type === "map" ? wholeKey(member) : shown(member, 80)}
+                        {isOfStream(value) && "entry" in value ? value.entry.id : isElement(value) ? shown(value, 80) : isOpen && type === "map" ? wholeKey(member) : shown(member, 80)}
                       </button>
                     </th>
-                    {(type === "map" || isSorted) && <td>{value !== null && shown(value, 80)}</td>}
+                    {(type === "map" || type === "stream" || isSorted) && <td>{value !== null && shown(value, 80)}</td>}
                   </tr>
                   {isOpen && (
                     <tr>

@@ -3,7 +3,7 @@ import { type OtherMember, type SlowRequest, call } from "../api";
 import { counted, duration, number, size } from "../bytes";
 import { Chart } from "../chart";
 import { health, trouble } from "../health";
-import { CALLS, memory, value } from "../metrics";
+import { CALLS, busiest, memory, value } from "../metrics";
 import { Banner, Boundary, HomeNode, MemberRole, State } from "../parts";
 import { type Status, useStatus } from "../status";
 
@@ -19,6 +19,7 @@ export function Overview() {
   const times = points.map((point) => point.time);
   // Reads and writes, and what else is in use.
   const used = CALLS.map((_, at) => at).filter((at) => at < 2 || points.some((point) => point.rates[at]! > 0));
+  const commands = busiest(points, 5);
   return (
     <>
       <h1>Cluster {cluster.cluster}</h1>
@@ -34,6 +35,10 @@ export function Overview() {
       <div class="charts">
         <Chart title="Requests" atLeast={1} names={used.map((at) => CALLS[at]!)} times={times} format={perSecond}
           rows={used.map((at) => points.map((point) => point.rates[at]!))} />
+        {commands.length > 0 && (
+          <Chart title="Redis commands" atLeast={1} names={commands} times={times} format={perSecond}
+            rows={commands.map((name) => points.map((point) => point.commands.get(name) ?? 0))} />
+        )}
         <Chart title="Latency" atLeast={0.1} names={["50 %", "99 %"]} times={times} format={milliseconds}
           rows={[points.map((point) => point.p50), points.map((point) => point.p99)]} />
         <Chart title="Errors and missed quorums" atLeast={1} names={["failed"]} times={times} format={perSecond}

@@ -4,7 +4,7 @@ import { Dialog } from "../parts";
 
 interface Props {
   cell: Cell;
-  what: "key" | "field" | "element" | "member";
+  what: "key" | "field" | "element" | "member" | "message";
   /** Somebody else has written another value. */
   onChanged: (answer: Answer) => void;
   onRemoved: (answer: Answer) => void;

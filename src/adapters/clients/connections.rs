@@ -28,14 +28,20 @@ impl Connections {
         max: usize,
         write_timeout: Duration,
     ) -> io::Result<TaskTrackerToken> {
+        let counted = self.count(max)?;
+        // A response is a single write, so there is nothing to wait for.
+        stream.set_nodelay(true)?;
+        give_up_after(write_timeout, stream)?;
+        Ok(counted)
+    }
+
+    /// The same without the options of TCP.
+    pub(crate) fn count(&self, max: usize) -> io::Result<TaskTrackerToken> {
         let counted = self.open.token();
         if self.open.len() > max {
             self.refused.fetch_add(1, Ordering::Relaxed);
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        // A response is a single write, so there is nothing to wait for.
-        stream.set_nodelay(true)?;
-        give_up_after(write_timeout, stream)?;
         Ok(counted)
     }
 

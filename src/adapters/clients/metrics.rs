@@ -4,10 +4,12 @@
 //! `http/metrics/exporter.rs` renders them.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::ports::OpKind;
 
+use super::command_stats::CommandStats;
 use super::connections::Connections;
 use super::errors::Code;
 use super::reply_budget::ReplyBudget;
@@ -151,6 +153,8 @@ pub(crate) struct Metrics {
     pub(crate) reply_budget: ReplyBudget,
     pub(crate) connections: Connections,
     pub(crate) slow_log: SlowLog,
+    /// Set if the node serves Redis clients.
+    pub(crate) commands: OnceLock<Arc<CommandStats>>,
 }
 
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 //! * `access`: what the token of a client allows.
 //! * `admission`, `connections`: limits for requests, their memory, and connections.
 //! * `errors`: why a request was refused, with the code that clients see.
-//! * `metrics`, `slow_log`: what happened to requests.
+//! * `metrics`, `command_stats`, `slow_log`: what happened to requests.
 //! * `options`: the limits, some of which can be changed while servers run.
 //! * `outgoing`: sends small responses together.
 //! * `shutdown`: how servers stop without failing a request.
@@ -12,6 +12,7 @@
 
 pub(crate) mod access;
 pub(crate) mod admission;
+pub(crate) mod command_stats;
 pub(crate) mod connections;
 pub(crate) mod errors;
 pub(crate) mod metrics;

@@ -5,6 +5,7 @@
 //! rest are counted, here and in the metrics.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,7 +17,7 @@ use crate::domain::{Key, LogRateLimiter};
 use crate::ports::WaitTimes;
 
 use super::errors::Code;
-use super::metrics::{ClientCall, Outcome};
+use super::metrics::Outcome;
 
 /// What is known about a request after it was processed.
 #[derive(Debug, Default)]
@@ -30,11 +31,13 @@ pub(crate) struct RequestDetails {
 }
 
 /// How many slow requests can be listed.
-const KEPT: usize = 50;
+pub(crate) const KEPT: usize = 50;
 
 /// A slow request. Times are in milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct SlowRequest {
+    #[serde(skip)]
+    pub(crate) id: u64,
     /// How long ago it ended.
     ago_ms: u64,
     call: &'static str,
@@ -55,6 +58,7 @@ pub(crate) struct SlowRequest {
 #[derive(Debug)]
 pub(crate) struct SlowLog {
     since: Instant,
+    count: AtomicU64,
     budget: Mutex<LogRateLimiter>,
     /// The last ones, with the time at which they ended.
     recent: Mutex<VecDeque<(Instant, SlowRequest)>>,
@@ -62,7 +66,12 @@ pub(crate) struct SlowLog {
 
 impl Default for SlowLog {
     fn default() -> Self {
-        Self { since: Instant::now(), budget: Mutex::default(), recent: Mutex::default() }
+        Self {
+            since: Instant::now(),
+            count: AtomicU64::new(0),
+            budget: Mutex::default(),
+            recent: Mutex::default(),
+        }
     }
 }
 
@@ -70,7 +79,7 @@ impl SlowLog {
     /// Logs a request that began and took this long.
     pub(crate) fn note(
         &self,
-        (call, outcome): (ClientCall, Outcome),
+        (call, outcome): (&'static str, Outcome),
         (began, took): (Instant, Duration),
         (request_id, trace_id): (Option<&str>, Option<&str>),
         found: &RequestDetails,
@@ -78,8 +87,9 @@ impl SlowLog {
         let RequestDetails { key, body, wait_times } = found;
         let elsewhere = *body + wait_times.hooks + wait_times.log.max(wait_times.peers);
         let request = SlowRequest {
+            id: self.count.fetch_add(1, Ordering::Relaxed),
             ago_ms: 0,
-            call: call.as_str(),
+            call,
             status: outcome.status(),
             code: outcome.code().map(Code::as_str),
             key_bytes: key.as_ref().map(|key| key.as_bytes().len()),
@@ -101,6 +111,10 @@ impl SlowLog {
         let mut recent = self.recent.lock();
         recent.truncate(KEPT - 1);
         recent.push_front((ended, request));
+    }
+
+    pub(crate) fn clear(&self) {
+        self.recent.lock().clear();
     }
 
     /// The last slow requests, the newest first; with the hashes of their keys, or without.

@@ -55,8 +55,8 @@ fn text(matches: &ArgMatches, key: &KeySpec) -> Option<String> {
 /// The heading under which the help lists a key.
 fn heading(key: &KeySpec) -> &'static str {
     match key.name {
-        "http_port" | "grpc_port" | "redis_port" | "bind" | "advertise_addr" | "seed_node"
-        | "cluster_name" => "Addresses and cluster",
+        "http_port" | "grpc_port" | "redis_port" | "redis_socket" | "bind" | "advertise_addr"
+        | "seed_node" | "cluster_name" => "Addresses and cluster",
         "data_dir" | "fsync" | "fresh" | "replay_log" | "recover_from_peers" => "Data and log",
         "read_quorum" | "write_quorum" | "request_timeout" | "redis_reads" => "Requests",
         "failover_timeout"

@@ -67,7 +67,7 @@ macro_rules! key {
 
 /// Every key, in the order of the help.
 #[rustfmt::skip]
-pub(super) const KEYS: [KeySpec; 59] = [
+pub(super) const KEYS: [KeySpec; 60] = [
     key!("fresh", "fresh", Switch, "BOOL", Some("false"),
         "Start with an empty log; the old one is moved aside, never deleted",
         "true or false"),
@@ -89,6 +89,9 @@ pub(super) const KEYS: [KeySpec; 59] = [
     key!("redis_port", "redis-port", Number, "N", None,
         "Port for clients of Redis; 0 = any free port, 'off' = none [default: 6379, unless it is taken]",
         "a port: a whole number from 0 to 65535 (0 = any free port), or off"),
+    key!("redis_socket", "redis-socket", Text, "PATH", None,
+        "Unix socket for clients of Redis, besides the port",
+        "the path of a Unix socket"),
     key!("read_quorum", "read-quorum", Number, "Q", Some("1"),
         "Replies needed for a read: a number >= 1, 'majority' or 'all'",
         "a quorum: a whole number >= 1, majority or all"),

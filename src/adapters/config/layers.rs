@@ -487,6 +487,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
             ("max_clock_drift", "1s"),
             ("failover_timeout", "2s"),
             ("redis_reads", "local"),
+            ("redis_socket", "redis.sock"),
             ("hooks", "audit"),
             ("anti_entropy_interval", "1m"),
             ("tombstone_grace", "2h"),

@@ -58,6 +58,8 @@ pub struct Config {
     pub grpc_port: u16,
     /// The port for clients of Redis.
     pub redis_port: RedisPort,
+    /// The Unix socket for clients of Redis.
+    pub redis_socket: Option<PathBuf>,
     /// The number of replies needed for a read.
     pub read_quorum: QuorumSpec,
     /// The number of acknowledgements needed for a write.
@@ -161,6 +163,7 @@ impl Config {
             http_port: from.required("http_port", port)?,
             grpc_port: from.required("grpc_port", port)?,
             redis_port: from.optional("redis_port", redis_port)?.unwrap_or_default(),
+            redis_socket: from.optional("redis_socket", path)?,
             read_quorum: from.required("read_quorum", quorum)?,
             write_quorum: from.required("write_quorum", quorum)?,
             bind: from.required("bind", value_parsers::ip)?,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::domain::{Eviction, Forgotten, Home, Key, KeyPage, NodeId, StopRisk, Value};
+use crate::domain::{Forgotten, Home, InternalKey, Key, KeyPage, NodeId, StopRisk, Value};
 use crate::ports::{
     Answer, BackupStream, ChangeStream, ChangeWaiter, ClientApi, ClientError, ClusterStatus,
     Compacted, ExpiryCondition, FailoverError, ForgetError, KeyCopy, Listing, LogLevel,
@@ -124,8 +124,12 @@ impl ClientApi for TracedClient {
         self.api.wait_for_copies(count, options).await
     }
 
-    async fn set_eviction(&self, policy: Option<Eviction>) -> Result<(), ClientError> {
-        self.api.set_eviction(policy).await
+    async fn set_setting(
+        &self,
+        setting: InternalKey,
+        value: Option<String>,
+    ) -> Result<(), ClientError> {
+        self.api.set_setting(setting, value).await
     }
 
     async fn ask_all(&self, question: Bytes) -> Vec<Bytes> {

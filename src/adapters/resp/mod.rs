@@ -16,3 +16,4 @@ pub(crate) mod server;
 pub use commands::permissions::can_deny;
 pub use server::server::{RedisSecurity, serve, serve_stream};
 pub use server::shared::RedisPrograms;
+pub use server::unix_socket::UnixSocket;

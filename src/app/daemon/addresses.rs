@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use rustix::io::Errno;
 
 use crate::adapters::config::{AdvertiseAddr, Config, RedisPort, SeedAddr};
+use crate::adapters::resp::UnixSocket;
 
 use super::errors::RunError;
 
@@ -24,6 +25,7 @@ pub(crate) struct Addresses {
     pub(crate) grpc: TcpListener,
     /// For clients of Redis, with the actual port.
     pub(crate) redis: Option<(TcpListener, SocketAddr)>,
+    pub(crate) redis_socket: Option<UnixSocket>,
     /// Where this node listens, with the actual ports.
     pub(crate) http_bound: SocketAddr,
     pub(crate) grpc_bound: SocketAddr,
@@ -43,6 +45,15 @@ impl Addresses {
             RedisPort::Number(port) => Some(listen(config.bind, port, "--redis-port")?),
             RedisPort::Default => listen_if_free(config.bind, RedisPort::DEFAULT),
         };
+        let redis_socket = config.redis_socket.as_deref().map(|path| {
+            UnixSocket::bind(path).map_err(|error| {
+                let path = path.display();
+                RunError::Usage(format!(
+                    "cannot listen on {path}: {error}; choose another --redis-socket"
+                ))
+            })
+        });
+        let redis_socket = redis_socket.transpose()?;
         let seeds = resolve(config).await;
         refuse_unreachable_seeds(config, &seeds)?;
         let advertised = config.advertise_addr.clone().unwrap_or_else(|| AdvertiseAddr {
@@ -52,7 +63,7 @@ impl Addresses {
         let grpc_addr = advertised.with_port(grpc_bound.port());
         let for_clients = AdvertiseAddr { port: None, ..advertised };
         let http_addr = for_clients.with_port(http_bound.port());
-        Ok(Self { http, grpc, redis, http_bound, grpc_bound, http_addr, grpc_addr })
+        Ok(Self { http, grpc, redis, redis_socket, http_bound, grpc_bound, http_addr, grpc_addr })
     }
 }
 

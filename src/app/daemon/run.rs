@@ -243,12 +243,16 @@ impl Running {
         // Also without a Redis port, because any node can become the home node.
         let programs = RedisPrograms::new(&options, rand::random());
         node.run_programs_of(Arc::new(programs.clone()));
-        if let Some((listener, bound)) = addresses.redis {
+        let ((tcp, bound), unix) = (addresses.redis.unzip(), addresses.redis_socket);
+        if tcp.is_some() || unix.is_some() {
             let (api, shutdown) = (Arc::clone(&clients), http_shutdown.clone());
             let security = credentials.redis_security();
-            let serving = resp::serve(listener, api, programs, options.clone(), security, shutdown);
+            let serving =
+                resp::serve(tcp, unix, api, programs, options.clone(), security, shutdown);
             servers.spawn(report("Redis server", serving, failed.clone()));
-            tracing::info!(addr = %bound, "Redis listening");
+            let socket =
+                config.redis_socket.as_ref().map(|path| tracing::field::display(path.display()));
+            tracing::info!(addr = bound.map(tracing::field::display), socket, "Redis listening");
         }
         let (entrance, shutdown) = (credentials.http_security(), http_shutdown.clone());
         let serving = http::serve(addresses.http, clients, options, entrance, shutdown);

@@ -72,7 +72,7 @@ impl State {
 
 impl Inbox {
     /// The home node of which this node holds all commits, as far as they have arrived.
-    pub(super) fn in_sync_with(&self) -> Option<Home> {
+    pub(crate) fn in_sync_with(&self) -> Option<Home> {
         self.state.lock().in_sync_with()
     }
 

@@ -151,12 +151,14 @@ impl WritePath {
     /// Lets time pass, for as long as the node runs.
     pub(crate) async fn run_role(self: Arc<Self>) {
         let mut members = self.members.changes();
+        let mut invalidated = Instant::now();
         loop {
             self.role.state.lock().next_tick = None;
             let pause = self.step_role(HomeRole::tick);
             self.pass_hung_log();
             self.get_in_sync();
             self.expire_waiters();
+            self.invalidate_while_behind(&mut invalidated);
             tokio::select! {
                 biased;
                 () = self.role.hurry.notified() => {}

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use crate::app::write::write_path::WritePath;
+use crate::domain::data::stream::Awaited;
 use crate::domain::{Key, NodeId, Ticket, Timestamp, WaitingLines};
 use crate::ports::{ChangeWaiter, Lane, LineMessage, Message};
 
@@ -56,9 +57,7 @@ impl WritePath {
 
     /// A key has changed that somebody may wait for.
     pub(crate) fn note_changed(&self, key: &Key) {
-        self.change_lines(|lines, lives| {
-            lines.note(&key.whole(), self.role.now(), lives).into_iter().collect()
-        });
+        self.change_lines(|lines, lives| lines.note(&key.whole(), self.role.now(), lives));
     }
 
     pub(super) fn expire_waiters(&self) {
@@ -96,12 +95,21 @@ impl WritePath {
         let mut lines = self.state.waiters.lines.lock();
         // Before the keys are looked at, so that no change is missed.
         self.replica.feed.set_awaited(true);
-        let woken = change(&mut lines, &|key| self.replica.key_type(key).is_some());
+        let woken = change(&mut lines, &|key| self.is_ready(key));
         self.replica.feed.set_awaited(lines.count() > 0);
         drop(lines);
         for Ticket { node, id } in woken {
             self.send_line(node, id, LineMessage::Wake);
         }
+    }
+
+    fn is_ready(&self, line: &Key) -> bool {
+        let Some(member) = line.member() else { return self.replica.key_type(line).is_some() };
+        Awaited::is_ready(
+            member,
+            self.replica.store().record(line).as_ref(),
+            self.replica.hlc.now(),
+        )
     }
 
     fn send_line(&self, to: NodeId, id: u64, message: LineMessage) {

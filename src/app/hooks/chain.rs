@@ -141,7 +141,7 @@ impl HookChain {
     }
 
     /// Tells the hooks about a write that took effect on this node.
-    /// `total` is the number of a counter.
+    /// `total` is the number of a counter, or the string that a page belongs to.
     pub(crate) fn after_write(
         &self,
         write: &KeyedEntry,
@@ -151,7 +151,7 @@ impl HookChain {
         let kind = kind_of(write);
         if self.wants(kind, origin) {
             let mut operation = described(write, origin);
-            if kind == OpKind::Increment {
+            if kind == OpKind::Increment || write.entry.is_page() {
                 operation.value = total();
             }
             self.after(&operation, Effect::Applied);
@@ -232,6 +232,8 @@ impl Resumption {
 fn kind_of(write: &KeyedEntry) -> OpKind {
     match write.entry.part() {
         Part::Lifetime => OpKind::Expire,
+        Part::Own if write.entry.value().is_some_and(Value::is_lifetime) => OpKind::Expire,
+        Part::Own if write.entry.is_page() => OpKind::Add,
         Part::Own if write.key.share().is_some() => OpKind::Increment,
         Part::Own if write.entry.is_tombstone() => OpKind::Remove,
         Part::Own => OpKind::Add,
@@ -240,7 +242,7 @@ fn kind_of(write: &KeyedEntry) -> OpKind {
 
 fn described(write: &KeyedEntry, origin: Origin) -> Operation {
     Operation {
-        key: write.key.cell(),
+        key: if write.entry.is_page() { write.key.whole() } else { write.key.cell() },
         kind: kind_of(write),
         origin,
         value: write.entry.value().filter(|value| value.is_written()).cloned(),

@@ -135,7 +135,9 @@ impl Joining {
     async fn start_anew(&self) -> Result<(), LogError> {
         if self.members.is_from_other_cluster() {
             self.replica
-                .drop_internal_keys(InternalKey::flushes().chain([InternalKey::Eviction]))
+                .drop_internal_keys(
+                    InternalKey::flushes().chain([InternalKey::Eviction, InternalKey::Events]),
+                )
                 .await?;
             self.members.set_from_other_cluster(false);
         }

@@ -140,11 +140,13 @@ impl Reader {
     pub(crate) fn answer(&self, key: &Key, newest: &KeyState, read: ReadResult) -> Answer {
         let found = newest.found(key, || self.hlc.now());
         let expires = newest.until().filter(|_| found.is_some());
+        // Parts may be newer than the end of the key, and begin another life.
+        let expires = expires.filter(|until| newest.parts.is_empty() || *until > self.hlc.now());
+        let expires = found.iter().filter_map(|field| field.expires).chain(expires).min();
         Answer {
             timestamp: found.as_ref().map(|found| found.timestamp),
             value: found.map(|found| found.value),
-            // Parts may be newer than the end of the key, and begin another life.
-            expires: expires.filter(|until| newest.parts.is_empty() || *until > self.hlc.now()),
+            expires,
             ..read.into()
         }
     }

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::domain::data::KEPT_NS;
-use crate::domain::{Key, KeyChange, KeyHash, KeyedEntry, Timestamp};
+use crate::domain::{EventClass, Key, KeyChange, KeyHash, KeyedEntry, Part, Record, Timestamp};
 
 use super::replica::Replica;
 
@@ -90,17 +90,60 @@ impl Replica {
         let Some(now) = self.hlc.time().settled_now() else { return Vec::new() };
         let due = self.store.due.lock().take(now, limit);
         for (key, queued_for) in &due {
+            self.end_fields(key, now);
             let until = self.store.record(key).and_then(|record| record.life().until());
             // Later, the key is only here to be freed.
             if until.is_some_and(|until| until <= now) {
-                let is_new = self.store.change(key, &KeyChange::End { now });
-                self.expired_keys.fetch_add(is_new.into(), Ordering::Relaxed);
+                self.end(key, now);
                 if Some(*queued_for) <= until {
                     self.feed.note(key, || true);
                 }
             }
         }
         due.into_iter().map(|(key, _)| key).collect()
+    }
+
+    /// Some fields of a key that have expired stop counting, and watchers are told. Returns whether there were any.
+    fn end_fields(&self, key: &Key, now: Timestamp) -> bool {
+        let mut names = Vec::new();
+        let record = self.store.record(key).filter(Record::has_field_lifetimes);
+        let Some(due) = record.and_then(|record| record.due()) else { return false };
+        self.store.edit(key, |editor| names = editor.end_fields(now));
+        if let Some(notifier) = self.feed.notifier.get().filter(|_| !names.is_empty()) {
+            notifier.note_expiry((EventClass::Hash, "hexpired"), key, due);
+            if self.store.record(key).is_none_or(|record| record.stats().keys == 0) {
+                notifier.note_expiry((EventClass::Generic, "del"), key, due);
+            }
+        }
+        for field in names.iter().filter_map(|name| key.with_member(name).ok()) {
+            self.feed.note(&field, || false);
+        }
+        !names.is_empty()
+    }
+
+    /// Ends a key if it has expired by this time. The first call counts that, and publishes the event.
+    fn end(&self, key: &Key, now: Timestamp) {
+        let expired = self.store.record(key).and_then(|record| {
+            Some((record.life().until().filter(|until| *until <= now)?, record.stats().keys > 0))
+        });
+        if let Some((until, had_data)) = expired
+            && self.store.change(key, &KeyChange::End { now })
+        {
+            self.expired_keys.fetch_add(1, Ordering::Relaxed);
+            if let Some(notifier) = self.feed.notifier.get().filter(|_| had_data) {
+                notifier.note_expiry((EventClass::Expired, "expired"), key, until);
+            }
+        }
+    }
+
+    /// Ends the expired keys that these entries write to. Otherwise a key that is written before its turn would get no event.
+    pub(super) fn end_overwritten(&self, writes: &[&KeyedEntry]) {
+        let now = self.hlc.now();
+        for writes in writes.chunk_by(|a, b| a.key.as_bytes() == b.key.as_bytes()) {
+            if let Some(first) = writes.first().filter(|it| it.entry.part() == Part::Own) {
+                self.end(&first.key.whole(), now.min(first.entry.version.timestamp));
+            }
+        }
     }
 
     /// Makes the counts of keys more exact: some that have just expired stop counting.
@@ -118,7 +161,8 @@ impl Replica {
             let now = self.hlc.now();
             let through = Timestamp::from_nanos(now.as_nanos().saturating_sub(kept_ns));
             let is_due = self.due(&key, now, kept_ns).is_some_and(|due| due <= now);
-            if !is_due || !self.store.change(&key, &KeyChange::Free { through }) {
+            let free = || self.store.change(&key, &KeyChange::Free { through });
+            if !(is_due && (self.end_fields(&key, now) || free())) {
                 break;
             }
             steps += 1;
@@ -149,11 +193,15 @@ impl Replica {
     /// Notes which values were freed too early, because the clock was ahead until now. Other members may still have
     /// them. Returns in how many keys there are any.
     pub(crate) async fn note_lost_values(&self) -> u64 {
-        let change = KeyChange::Lose { after: self.hlc.now() };
+        let now = self.hlc.now();
         self.scans
             .run(&self.store, move |store| {
                 let keys = store.records(KeyHash::ALL).map(|(_, record)| Key::of_record(&record));
-                keys.filter(|key| store.change(key, &change)).count() as u64
+                let has_lost = |key: &Key| {
+                    store.edit(key, |editor| editor.restore_fields(now));
+                    store.change(key, &KeyChange::Lose { after: now })
+                };
+                keys.filter(has_lost).count() as u64
             })
             .await
     }

@@ -5,7 +5,7 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::domain::{
-    Bucket, BucketSet, Cursor, DATABASES, Digest, DigestLevel, Editor, Effect, Entry, Eviction,
-    ExpiryQueue, Floor, InternalKey, Key, KeyChange, KeyHash, KeyList, KeyPage, KeyState,
+    Bucket, BucketSet, Cursor, DATABASES, Digest, DigestLevel, Editor, Effect, Entry, Events,
+    Eviction, ExpiryQueue, Floor, InternalKey, Key, KeyChange, KeyHash, KeyList, KeyPage, KeyState,
     KeyedEntry, MemoryLimit, MemoryUse, Merged, PARTITION_BUCKETS, PARTITIONS, Partition,
     ReadTarget, Record, SLICES, StoreStats, Timestamp, Version, split_database,
 };
@@ -51,6 +51,7 @@ pub struct Keyspace {
     /// What the [internal keys](InternalKey) say. The policy is one more than its number, or 0.
     marks: [FlushMark; DATABASES as usize],
     eviction: AtomicU8,
+    events: AtomicU16,
     /// Notified when there is something to [sweep](Self::sweep).
     pub(super) flushed: Notify,
     /// Each key is queued for the time when its record is [due](Record::due), or for an earlier one.
@@ -63,6 +64,7 @@ pub struct Keyspace {
 #[derive(Default)]
 struct KeyCounts {
     all: AtomicU64,
+    expiring: AtomicU64,
     /// Set when it gets its first key.
     by_partition: OnceLock<Box<[AtomicU32]>>,
 }
@@ -134,6 +136,7 @@ impl Keyspace {
             keys: Default::default(),
             marks: Default::default(),
             eviction: AtomicU8::new(0),
+            events: AtomicU16::new(0),
             flushed: Notify::new(),
             due: Mutex::default(),
             recounting: Mutex::default(),
@@ -218,6 +221,11 @@ impl Keyspace {
     pub(crate) fn eviction(&self) -> Option<Eviction> {
         let number = self.eviction.load(Ordering::Relaxed).checked_sub(1)?;
         Eviction::ALL.get(usize::from(number)).map(|(policy, _)| *policy)
+    }
+
+    /// The keyspace events that are turned on.
+    pub(crate) fn events(&self) -> Events {
+        Events(self.events.load(Ordering::Relaxed))
     }
 
     /// See [`Record::read`].
@@ -320,11 +328,15 @@ impl Keyspace {
                 self.marks.get(database as usize).into_iter().for_each(|it| it.set(mark));
                 self.flushed.notify_one();
             }
+            Some(InternalKey::Events) => {
+                let events = own().and_then(|own| own.value()?.as_text()?.parse::<Events>().ok());
+                self.events.store(events.unwrap_or_default().0, Ordering::Relaxed);
+            }
             Some(InternalKey::Eviction) => {
                 let policy = own().and_then(|own| own.value()?.as_text()?.parse::<Eviction>().ok());
                 self.eviction.store(policy.map_or(0, |it| it as u8 + 1), Ordering::Relaxed);
             }
-            Some(InternalKey::Evicted) | None => {}
+            Some(InternalKey::Evicted | InternalKey::Functions) | None => {}
         }
     }
 
@@ -333,7 +345,13 @@ impl Keyspace {
         self.digest.fetch_xor(by.iter().fold(0, |all, one| all ^ one), Ordering::Relaxed);
     }
 
-    fn count(&self, partition: Partition, key: &Key, Effect { before, after, .. }: &Effect) {
+    fn count(&self, partition: Partition, key: &Key, effect: &Effect) {
+        let Effect { before, after, expiring_keys, .. } = effect;
+        if *expiring_keys != 0
+            && let Some(keys) = self.keys.get(split_database(key.as_bytes()).0 as usize)
+        {
+            keys.expiring.fetch_add(expiring_keys.cast_unsigned(), Ordering::Relaxed);
+        }
         let counts = before.to_array().into_iter().zip(after.to_array());
         for (count, (before, after)) in self.stats.iter().zip(counts) {
             // Most writes do not change the counts, and writing to memory that all cores share is expensive.
@@ -463,6 +481,12 @@ impl Keyspace {
         found.map_or(0, |(keys, mark)| {
             mark.keys().unwrap_or_else(|| keys.all.load(Ordering::Relaxed))
         })
+    }
+
+    /// For each database: the number of its keys, and of those that will expire.
+    pub(crate) fn databases(&self) -> Vec<(u64, u64)> {
+        let keys = (0..DATABASES).map(|database| self.keys_of(database)).zip(&self.keys);
+        keys.map(|(keys, it)| (keys, keys.min(it.expiring.load(Ordering::Relaxed)))).collect()
     }
 
     /// [`StoreStats::keys`] for each partition of a database, with those that are not swept yet. Empty if there are none.

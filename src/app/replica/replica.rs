@@ -17,10 +17,11 @@ use crate::app::hooks::chain::HookChain;
 use crate::app::runtime::lifecycle::Lifecycle;
 use crate::app::runtime::store_scans::StoreScans;
 use crate::app::watching::feed::ChangeFeed;
+use crate::domain::data::bitmap::Bitmap;
 use crate::domain::{
-    Arrival, ClockError, Cursor, Entry, Floor, InternalKey, Key, KeyChange, KeyHash, KeyPage,
-    KeyState, KeyType, KeyedEntry, Life, Merged, NodeId, Part, ReadTarget, ShareId, Timestamp,
-    Value, Version, effective_time,
+    Arrival, ClockError, Cursor, Entry, EventClass, Events, Floor, InternalKey, Key, KeyChange,
+    KeyHash, KeyPage, KeyState, KeyType, KeyedEntry, Life, Merged, NodeId, Part, ReadTarget,
+    ShareId, Timestamp, Value, Version, effective_time,
 };
 use crate::ports::{
     ApplyError, Clock, LogError, LogRecord, OpKind, OpLog, Origin, Refusal, Replayed, WriteReply,
@@ -35,6 +36,9 @@ use super::replay::LogReplay;
 use super::visibility::Visibility;
 
 type OnRepair = Box<dyn Fn(&[&KeyedEntry]) + Send + Sync>;
+
+/// The longest bitmap that hooks get when a bit changes. Otherwise each bit would cost a copy of all others.
+const MAX_REPORTED_BYTES: usize = 16 * 1_024;
 
 /// An entry from a clock that was ahead.
 pub(crate) struct FutureEntry {
@@ -381,6 +385,10 @@ impl Replica {
         // The timestamps were checked a moment ago, and are no further ahead now, so they are not refused any more.
         let stamps = writes.iter().map(|write| write.entry.version.timestamp);
         self.hlc.restore(stamps.max().unwrap_or_default());
+        let (notifier, events) = (self.feed.notifier.get(), self.store.events());
+        if events.has(EventClass::Expired) {
+            self.end_overwritten(writes);
+        }
         // Hooks and the replies to removals look at the key between two of its writes.
         let is_watched = |write: &KeyedEntry| self.feed.is_on() && Floor::of(write).is_some();
         let is_at_once =
@@ -402,6 +410,10 @@ impl Replica {
             let is_told = is_watched(first) || self.hooks.wants(OpKind::Remove, way.origin());
             let mut covered =
                 (is_told && first.covers_others()).then(|| self.store.covered_by(first));
+            let plain_events =
+                (events.is_on() && way.is_plain() && !first.key.is_internal()).then(|| {
+                    Events::of_write(first, self.store.record(&first.key).as_ref(), self.hlc.now())
+                });
             results.extend(known.by_ref().take(writes.len()).flatten());
             if results.is_empty() {
                 self.store.merge_together(writes, &mut results);
@@ -421,12 +433,18 @@ impl Replica {
                         } else if !write.key.is_internal() {
                             self.report(write, way.origin(), life_before);
                         }
+                        if let Some((notifier, events)) = notifier.zip(plain_events.as_ref()) {
+                            notifier.notify(events, &write.key);
+                        }
                         WriteReply::Applied { previous: removed.take() }
                     }
                     Merged::Unchanged => WriteReply::Applied { previous: None },
                     Merged::Superseded { by } => WriteReply::Superseded { by },
                 });
             }
+        }
+        if let Some(notifier) = notifier {
+            notifier.note_writes(writes, way == ApplyMode::Whole);
         }
         // Also for a client's write, because the process may have been suspended since it was stamped.
         if let Some(oldest) = oldest {
@@ -444,7 +462,7 @@ impl Replica {
         for removal in covered.into_iter().flatten() {
             self.hooks.after_write(&removal, origin, || None);
             if removal.key.is_part() {
-                self.feed.note(&removal.key, || false);
+                self.feed.note_write(&removal.key, || false);
             }
         }
         if write.key.is_internal() {
@@ -483,11 +501,18 @@ impl Replica {
     /// Tells hooks and watchers of an entry that is new here.
     fn report(&self, write: &KeyedEntry, origin: Origin, life_before: Life) {
         let KeyedEntry { key, entry } = write;
+        let string = entry.is_page().then(|| key.whole());
+        let key = string.as_ref().unwrap_or(key);
         if entry.is_freed() {
             // The key may have been extended while this was written to the log.
             self.store.change(key, &KeyChange::Lose { after: self.hlc.now() });
         } else if !self.hooks.is_empty() {
-            let value = || Some(self.store.record(key)?.found(key.member(), self.hlc.now())?.value);
+            let value = || {
+                let (record, now) = (self.store.record(key)?, self.hlc.now());
+                let is_long =
+                    entry.is_page() && Bitmap::of(&record, now).len() > MAX_REPORTED_BYTES;
+                if is_long { None } else { Some(record.found(key.member(), now)?.value) }
+            };
             self.hooks.after_write(write, origin, value);
         }
         if origin == Origin::Sync {
@@ -496,7 +521,7 @@ impl Replica {
         // A lifetime may only change when the key expires, and not which members it has.
         let life = || self.store.record(key).map(|record| record.life()).unwrap_or_default();
         let only_extends = || life().continues(life_before, self.hlc.now(), self.horizon());
-        self.feed.note(key, || entry.part() == Part::Own || !only_extends());
+        self.feed.note_write(key, || entry.part() == Part::Own || !only_extends());
     }
 
     /// What a key is here, if it lives.
@@ -513,7 +538,13 @@ impl Replica {
 
     /// See [`KeyState::is_from_ended_life`].
     pub(crate) fn is_from_ended_life(&self, ours: &KeyedEntry) -> bool {
-        self.read(&ours.key.whole()).is_from_ended_life(ours, self.hlc.now(), self.horizon())
+        let key = &ours.key;
+        let held = if key.member().is_some() {
+            self.view(&key.cell().into())
+        } else {
+            self.read(&key.whole())
+        };
+        held.is_from_ended_life(ours, self.hlc.now(), self.horizon())
     }
 
     /// What a removal of this key or member removes here.
@@ -542,9 +573,10 @@ impl Replica {
         let _change = self.in_flight.begin();
         self.log.append(&versions.iter().map(record).collect::<Vec<_>>()).await?;
         for (key, version) in versions {
+            let string = self.store.get(key).filter(Entry::is_page).map(|_| key.whole());
             self.store.change(key, &KeyChange::Expunge(*version));
             if !key.is_internal() {
-                self.feed.note(key, || true);
+                self.feed.note(string.as_ref().unwrap_or(key), || true);
             }
         }
         Ok(())
@@ -636,6 +668,11 @@ impl ApplyMode {
     /// Whether programs must see all of the entries, or none.
     const fn is_atomic(self) -> bool {
         matches!(self, Self::Whole | Self::Commit { is_plain: false })
+    }
+
+    /// Whether the entries are new writes that the home node has not run.
+    const fn is_plain(self) -> bool {
+        matches!(self, Self::Commit { is_plain: true } | Self::Entering(Origin::Client))
     }
 
     /// Whether a home node has to pass the entries on. The other members get plain writes from their senders.

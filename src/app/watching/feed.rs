@@ -8,6 +8,8 @@ use tokio::sync::Notify;
 
 use crate::domain::{ChangeRing, ChangedKey, Key};
 
+use super::notifier::Notifier;
+
 type OnChange = Box<dyn Fn(&Key) + Send + Sync>;
 
 /// The changes since somebody watched for the first time. Before that, writes do not pay for it.
@@ -19,6 +21,8 @@ pub(crate) struct ChangeFeed {
     /// Whether clients wait for keys. Then `on_change` is told of each change.
     is_awaited: AtomicBool,
     pub(crate) on_change: OnceLock<OnChange>,
+    /// Unset if no adapter has programs.
+    pub(crate) notifier: OnceLock<Notifier>,
 }
 
 impl ChangeFeed {
@@ -35,6 +39,12 @@ impl ChangeFeed {
     /// A key or a part of it has changed. The change must be in the store. `affects_members` is only called if
     /// somebody watches (see [`ChangedKey`]).
     pub(crate) fn note(&self, key: &Key, affects_members: impl FnOnce() -> bool) {
+        self.notifier.get().into_iter().for_each(|it| it.note_change(key));
+        self.note_write(key, affects_members);
+    }
+
+    /// The same without the [`Notifier`], which is told of all writes of a commit at once.
+    pub(crate) fn note_write(&self, key: &Key, affects_members: impl FnOnce() -> bool) {
         self.wake(key);
         if self.is_on() {
             let affects_members = !key.is_part() && affects_members();

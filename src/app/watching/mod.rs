@@ -1,4 +1,5 @@
 //! Tells clients of changes as they happen.
 
 pub(crate) mod feed;
+pub(crate) mod notifier;
 pub(crate) mod watcher;

@@ -144,7 +144,7 @@ impl Watcher {
     /// other ones now, the client is told that the key has gone, and then gets all of them.
     fn change(&mut self, ChangedKey { key, affects_members }: ChangedKey) -> Option<Change> {
         let (state, now) = (self.replica.view(&key.clone().into()), self.replica.hlc.now());
-        if let Some(Found { value, timestamp }) = state.found(&key, || now) {
+        if let Some(Found { value, timestamp, .. }) = state.found(&key, || now) {
             let expires = state.until().filter(|until| *until > now);
             return Some(Change::Added { key, value, timestamp, expires });
         }

@@ -71,7 +71,7 @@ impl WritePath {
             for write in batch.entries.get(range.clone()).unwrap_or_default() {
                 if write.covers_others() {
                     writes.extend(self.replica.store().covered_by(write));
-                } else {
+                } else if !write.key.is_internal() {
                     writes.push(write.clone());
                 }
             }

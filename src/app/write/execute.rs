@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::app::replica::keyspace::Replacement;
-use crate::domain::{Content, Key, KeyType, KeyedEntry, Timestamp, Value, ValueKind};
+use crate::domain::{Content, Events, Key, KeyType, KeyedEntry, Timestamp, Value, ValueKind};
 use crate::ports::{
     Answer, CallerHooks, ClientError, Command, CommandResult, ExpiryCondition, Packet, Program,
     Refusal, Transaction, Verdict, WriteCondition,
@@ -147,20 +147,21 @@ impl WritePath {
 
     /// Runs a program that only reads, on what this node holds. It sees no part of a commit.
     pub(super) async fn read(
-        &self,
+        self: &Arc<Self>,
         program: &dyn Program,
         hooks: &Arc<CallerHooks>,
     ) -> Result<CommandResult, Failure> {
         let reading = self.replica.visibility.read().await;
-        let (reply, lookups, (_, reads)) = {
+        let (reply, lookups, (_, reads), messages) = {
             let mut data = StoreTransaction::new(self, None);
             data.hooks = Some(Arc::clone(hooks));
-            (program.run(&mut data), data.lookups, data.end_command())
+            (program.run(&mut data), data.lookups, data.end_command(), data.messages)
         };
         drop(reading);
         if !hooks.vetoers.is_empty() {
             Box::pin(self.hooks.before_program(&hooks.vetoers, &reads, &[])).await?;
         }
+        self.publish(&messages);
         let mut result = CommandResult { reply: reply.into(), lookups, ..CommandResult::unknown() };
         (result.answer.verdict, result.for_hooks.reads) = (Verdict::Success, reads);
         Ok(result)
@@ -175,6 +176,15 @@ fn run(
 ) -> Result<CommandResult, ClientError> {
     let mut result = CommandResult::unknown();
     let answer = &mut result.answer;
+    // The home node publishes the events of all other HTTP writes when it merges them.
+    let before = match command {
+        Command::Increment(key, _) | Command::Write(key, _, Some(_)) | Command::Expire(key, ..)
+            if data.events().is_on() && data.path.role.view().is_me =>
+        {
+            Some(data.record(key))
+        }
+        _ => None,
+    };
     match command {
         Command::Program(program, hooks) => {
             data.hooks = Some(Arc::clone(hooks));
@@ -195,9 +205,19 @@ fn run(
         Command::Write(key, content, condition) => write(data, key, content, *condition, answer)?,
         Command::Expire(key, ttl, condition) => {
             let until = ttl.map(|ttl| data.time_after(ttl));
+            if key.is_part() {
+                data.check_type(key, Some(KeyType::Map))?;
+            }
             expire(data, key, until, *condition, answer);
         }
         Command::Wait => {}
+    }
+    if let Some(before) = before.filter(|_| data.last_written().is_some())
+        && let Some(write) = data.written.last().cloned()
+    {
+        for (class, name) in Events::of_write(&write, before.as_ref(), data.now) {
+            data.notify(class, name, &write.key);
+        }
     }
     Ok(result)
 }
@@ -246,8 +266,13 @@ fn expire(
     condition: ExpiryCondition,
     answer: &mut Answer,
 ) {
-    answer.expires = data.expires(key);
-    if data.key_type(key).is_some() && condition.allows(answer.expires, until) {
+    let found = if key.is_part() {
+        data.get(key).map(|field| field.expires)
+    } else {
+        data.key_type(key).map(|_| data.expires(key))
+    };
+    answer.expires = found.flatten();
+    if found.is_some() && condition.allows(answer.expires, until) {
         data.expire(key, until);
         (answer.timestamp, answer.expires) = (data.last_written(), until);
     }

@@ -32,7 +32,7 @@ impl WritePath {
                 }
                 (key, *condition == WriteCondition::Absent && !key.is_part())
             }
-            Command::Expire(key, ..) => (key, true),
+            Command::Expire(key, ..) => (key, !key.is_part()),
             Command::Increment(key, _) if quorum != QuorumSpec::ONE => (key, false),
             _ => return Ok((quorum, None)),
         };

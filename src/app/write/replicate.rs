@@ -178,6 +178,13 @@ impl WritePath {
         receipts
     }
 
+    /// Delivers messages that belong to no commit, here and on the peers.
+    pub(crate) fn publish(self: &Arc<Self>, messages: &[Bytes]) {
+        if !messages.is_empty() {
+            self.replicate(Commit::default(), messages, true, Duration::ZERO);
+        }
+    }
+
     fn send_commit(
         self: &Arc<Self>,
         streams: &mut Streams,

@@ -14,11 +14,13 @@ use crate::app::hooks::chain::check_policy;
 use crate::app::replica::keyspace::Replacement;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::settings::RequestLimits;
-use crate::domain::data::Unpacked;
 use crate::domain::data::counter::{Increment, NotCounted};
+use crate::domain::data::stream::StreamWriter;
+use crate::domain::data::{PageWrite, Unpacked};
 use crate::domain::{
-    Content, Cursor, DATABASES, Entry, Eviction, Found, InternalKey, Key, KeyHash, KeyPage,
-    KeyType, KeyedEntry, OpKind, Record, ShareId, Timestamp, Value, Version, split_database,
+    Content, Cursor, DATABASES, Entry, EventClass, Events, Eviction, Found, InternalKey, Key,
+    KeyHash, KeyPage, KeyType, KeyedEntry, OpKind, Record, ShareId, Timestamp, Value, ValueKind,
+    Version, split_database,
 };
 use crate::ports::{CallerHooks, ClientError, Listing, Lookups, Refusal, Transaction};
 
@@ -37,7 +39,7 @@ const LONG_KEY: (usize, usize) = (1_024, 32);
 /// Reads and writes of commands that happen at one moment.
 pub(super) struct StoreTransaction<'a, 'l> {
     pub(super) replica: &'a Replica,
-    path: &'a WritePath,
+    pub(super) path: &'a WritePath,
     limits: RequestLimits,
     pub(super) now: Timestamp,
     /// `None` if it only reads.
@@ -118,6 +120,7 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
                 && self.key_type(key).is_some();
             if goes {
                 self.write(key.clone(), Content::Tombstone);
+                self.notify(EventClass::Evicted, "evicted", key);
             }
             goes
         });
@@ -162,7 +165,9 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
 
     /// Remembers it if the policy refuses this write.
     fn note_write(&mut self, kind: OpKind, key: &Key, value: Option<&Value>) {
-        if let Some(hooks) = self.hooks.as_ref().filter(|_| self.veto.is_none()) {
+        if let Some(hooks) =
+            self.hooks.as_ref().filter(|_| self.veto.is_none() && !key.is_internal())
+        {
             self.veto = check_policy(&hooks.policy, kind, key, value).err();
         }
     }
@@ -184,7 +189,7 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
     }
 
     /// Something new begins another life of a key in which nothing lives.
-    fn begin_life(&mut self, cell: &Key) {
+    fn begin_life(&mut self, cell: &Key, key_type: KeyType) {
         let is_alive = |last: &KeyedEntry| last.key.is_part() && !last.entry.is_tombstone();
         if self
             .written
@@ -194,6 +199,13 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
             return;
         }
         let Some(record) = self.draft_of_type(cell) else { return };
+        // Fields that have just expired would still decide the type of the key.
+        if key_type != KeyType::Map
+            && record.key_type(self.now).is_none()
+            && record.has_field_lifetimes()
+        {
+            return self.write(cell.whole(), Content::Tombstone);
+        }
         if let Some(lifetime) = record.life().next(self.now)
             && record.key_type(self.now).is_none()
         {
@@ -209,6 +221,13 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
     /// Writes an entry.
     fn write(&mut self, key: Key, content: Content) {
         self.lock(&key);
+        if self.events().has(EventClass::New)
+            && self.hooks.is_some()
+            && content.value().is_some_and(|value| value.kind() != ValueKind::Lifetime)
+            && self.key_type(&key).is_none()
+        {
+            self.notify(EventClass::New, "new", &key);
+        }
         let Some(version) = self.replica.hlc.stamp_at(self.now) else {
             self.lacks_versions = true;
             return;
@@ -230,6 +249,25 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
                 self.drafts.forget_from(self.written.len() - 1);
             }
             _ => self.written.push(write),
+        }
+    }
+
+    /// Writes a share of this process, or begins one.
+    fn write_share(&mut self, cell: &Key, share: Option<ShareId>, content: Content) {
+        let hlc = &self.replica.hlc;
+        let begin = || Some(ShareId { node: hlc.node(), begun: hlc.stamp_at(self.now)?.timestamp });
+        match share.or_else(begin) {
+            Some(share) => self.write(cell.with_share(share), content),
+            None => self.lacks_versions = true,
+        }
+    }
+
+    fn expire_field(&mut self, field: &Key, until: Option<Timestamp>) {
+        let Some((record, name)) = self.draft_of(field).zip(field.member()) else { return };
+        let lifetime = record.field_lifetime(name, until, self.now, self.replica.horizon());
+        match self.check_length() {
+            Ok(()) => self.write(field.with_share(ShareId::LIFETIME), Content::Live(lifetime)),
+            Err(too_long) => self.veto = Some(too_long.into()),
         }
     }
 
@@ -347,11 +385,25 @@ impl Transaction for StoreTransaction<'_, '_> {
         self.path.memory.note_read(record, self.now, || self.path.role.view().is_me);
     }
 
+    fn note_lookup(&mut self, is_found: bool) {
+        *if is_found { &mut self.lookups.hits } else { &mut self.lookups.misses } += 1;
+    }
+
     fn next_version(&mut self) -> Version {
         // A floor only covers pushes after its writer has begun.
         self.floor_writer();
         let next = self.now.max(self.replica.hlc.last().plus_nanos(1));
         Version::new(next, self.replica.hlc.node())
+    }
+
+    fn stream_writer(&mut self) -> StreamWriter {
+        let Version { timestamp: now, node } = self.next_version();
+        StreamWriter {
+            id: self.floor_writer().unwrap_or(ShareId { node, begun: now }),
+            now,
+            horizon: self.horizon(),
+            is_alone: self.path.members.view().peers().next().is_none(),
+        }
     }
 
     fn get(&mut self, cell: &Key) -> Option<Found> {
@@ -426,8 +478,8 @@ impl Transaction for StoreTransaction<'_, '_> {
         self.note_write(OpKind::Add, cell, Some(&value));
         let content = Content::Live(value);
         self.check_growth(cell, &content)?;
-        if cell.is_part() {
-            self.begin_life(cell);
+        if let Some(value) = content.value().filter(|_| cell.is_part()) {
+            self.begin_life(cell, KeyType::of_member(value));
         }
         self.write(cell.clone(), content);
         Ok(())
@@ -451,7 +503,8 @@ impl Transaction for StoreTransaction<'_, '_> {
         }
         let (record, writer) = (self.record(key), self.floor_writer());
         let floor = record.zip(writer).and_then(|(record, writer)| {
-            let list = record.collection(KeyType::List, self.now)?;
+            let of_type = |wanted| record.collection(wanted, self.now);
+            let list = of_type(KeyType::List).or_else(|| of_type(KeyType::Stream))?;
             record.floor(writer).raised(&list, positions, self.replica.hlc.last())
         });
         self.note_write(OpKind::Remove, key, None);
@@ -486,7 +539,14 @@ impl Transaction for StoreTransaction<'_, '_> {
     fn increment(&mut self, cell: &Key, by: i64) -> Result<i64, ClientError> {
         self.note_write(OpKind::Increment, cell, None);
         let (now, node) = (self.now, self.replica.hlc.node());
-        let record = self.draft_of(cell);
+        let mut record = self.draft_of(cell);
+        // Shares add to the value of the key, so its pages have to become a part of that.
+        if let Some(paged) = record.as_ref().filter(|it| !cell.is_part() && it.has_pages(now)) {
+            let number = paged.found(None, now).filter(|it| it.value.as_number().is_some());
+            let value = number.ok_or(Refusal::NotANumber)?.value.with_expiry(paged.expires(now));
+            self.write(cell.clone(), Content::Live(value));
+            record = self.draft_of(cell);
+        }
         let epoch = self.replica.hlc.counter_epoch(now);
         self.lacks_versions |= epoch.is_none();
         let increment =
@@ -498,25 +558,72 @@ impl Transaction for StoreTransaction<'_, '_> {
         let content = Content::Live(Value::sum(sum));
         self.check_growth(cell, &content)?;
         if is_new && record.is_some() {
-            self.begin_life(cell);
+            self.begin_life(cell, if cell.is_part() { KeyType::Map } else { KeyType::Value });
         }
-        let begin = || Some(ShareId { node, begun: self.replica.hlc.stamp_at(now)?.timestamp });
-        match share.or_else(begin) {
-            Some(share) => self.write(cell.with_share(share), content),
-            None => self.lacks_versions = true,
+        let field = record.as_ref().zip(cell.member());
+        let expiring =
+            field.filter(|(record, name)| share.is_none() && record.has_field_lifetime(name));
+        if is_new && expiring.is_some() {
+            // Otherwise, a field that keeps expiring would collect the shares of all its lives.
+            self.write(cell.clone(), Content::Tombstone);
+        }
+        self.write_share(cell, share, content);
+        // A lifetime only ends the shares before it.
+        if let Some(until) = expiring.and_then(|(it, name)| it.found(Some(name), now)?.expires) {
+            self.expire_field(cell, Some(until));
         }
         Ok(total)
     }
 
+    fn write_pages(&mut self, key: &Key, pages: Vec<PageWrite>) -> Result<(), ClientError> {
+        let Some(ShareId { node, begun }) = self.floor_writer() else { return Ok(()) };
+        let record = self.record(key);
+        self.begin_life(key, KeyType::Value);
+        for page in pages {
+            let (member, replaces) = (page.member(key).ok_or(Refusal::TooLong)?, page.replaces);
+            let (value, share) = page.into_value(record.as_ref(), node, begun, self.now);
+            self.note_write(OpKind::Add, &member, Some(&value));
+            let content = Content::Live(value);
+            self.check_growth(&member, &content)?;
+            if replaces {
+                self.write(member, content);
+            } else {
+                self.write_share(&member, share, content);
+            }
+        }
+        Ok(())
+    }
+
     fn expire(&mut self, key: &Key, until: Option<Timestamp>) {
         self.note_write(OpKind::Expire, key, None);
+        if key.is_part() {
+            return self.expire_field(key, until);
+        }
         let Some(record) = self.draft_of_type(key) else { return };
         let lifetime = record.lifetime(until, self.now, self.replica.horizon());
         self.write(key.clone(), Content::Live(lifetime));
     }
 
     fn publish(&mut self, message: Bytes) {
-        self.messages.push(message);
+        self.written_bytes.1 += message.len() as u64;
+        match self.check_length() {
+            Ok(()) => self.messages.push(message),
+            Err(too_long) => self.veto = Some(too_long.into()),
+        }
+    }
+
+    fn events(&self) -> Events {
+        self.replica.store().events()
+    }
+
+    fn notify(&mut self, class: EventClass, name: &str, key: &Key) {
+        let events = self.events();
+        if events.has(class)
+            && !key.is_internal()
+            && let Some(programs) = self.path.state.programs.get()
+        {
+            self.publish(programs.event_message(events, name, key));
+        }
     }
 
     fn check_room(&self) -> Result<(), ClientError> {

@@ -2,6 +2,8 @@
 //!
 //! The home node keeps the lines of all nodes. In each line, one client at a time has its turn: it is woken, and tries its
 //! command again. Then the turn passes on, as long as the key exists.
+//!
+//! A stream also exists when there is nothing to take. So its clients wait for [a member](crate::domain::data::stream::Awaited) of it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -82,18 +84,19 @@ impl WaitingLines {
         missed.into_iter().filter_map(|key| self.begin_turn(key, 0, now, &lives)).collect()
     }
 
-    /// A key has changed.
-    pub fn note(
-        &mut self,
-        key: &Key,
-        now: Duration,
-        lives: impl Fn(&Key) -> bool,
-    ) -> Option<Ticket> {
-        let Some(turn) = self.turns.get_mut(key) else {
-            return self.begin_turn(key, 0, now, &lives);
-        };
-        turn.is_outdated = true;
-        None
+    /// A key has changed, and perhaps any of its members.
+    pub fn note(&mut self, key: &Key, now: Duration, lives: impl Fn(&Key) -> bool) -> Vec<Ticket> {
+        let later = self.lines.range(key..).map(|(line, _)| line);
+        let of_key: Vec<_> =
+            later.take_while(|it| it.as_bytes() == key.as_bytes()).cloned().collect();
+        let mut woken = Vec::new();
+        for line in &of_key {
+            match self.turns.get_mut(line) {
+                Some(turn) => turn.is_outdated = true,
+                None => woken.extend(self.begin_turn(line, 0, now, &lives)),
+            }
+        }
+        woken
     }
 
     /// A client has tried its command. It waits on, or leaves.
@@ -174,11 +177,11 @@ mod tests {
     #[test]
     fn clients_are_woken_one_by_one_as_long_as_the_key_exists() {
         let (mut lines, key) = lines(&[3, 1, 2], false);
-        assert_eq!(lines.note(&key, NOW, |_| true), Some(ticket(3)));
-        assert_eq!(lines.note(&key, NOW, |_| true), None);
+        assert_eq!(lines.note(&key, NOW, |_| true), [ticket(3)]);
+        assert_eq!(lines.note(&key, NOW, |_| true), []);
         assert_eq!(lines.pass(ticket(3), true, NOW, |_| true), [ticket(1)]);
         assert_eq!(lines.pass(ticket(1), true, NOW, |_| false), []);
-        assert_eq!(lines.note(&key, NOW, |_| true), Some(ticket(2)));
+        assert_eq!(lines.note(&key, NOW, |_| true), [ticket(2)]);
         assert_eq!(lines.pass(ticket(2), true, NOW, |_| true), []);
         assert!(lines.count() == 0 && lines.lines.is_empty() && lines.turns.is_empty());
     }
@@ -191,6 +194,19 @@ mod tests {
         assert_eq!(lines.pass(ticket(1), false, NOW, |_| true), [ticket(1)]);
         assert_eq!(lines.pass(ticket(1), false, NOW, |_| true), [ticket(2)]);
         assert_eq!(lines.pass(ticket(2), false, NOW, |_| true), []);
+    }
+
+    #[test]
+    fn a_change_of_a_key_wakes_the_lines_of_its_members_that_are_ready() {
+        let (mut lines, key) = lines(&[], false);
+        for (id, name, member) in [(1, "q", "a"), (2, "q", "idle"), (3, "q", "z"), (4, "qq", "a")] {
+            let line = Key::new(name).unwrap().with_member(member).unwrap();
+            lines.hold((ticket(id), Timestamp::ZERO, false), &[line], NOW, |_| false);
+        }
+        assert_eq!(
+            lines.note(&key, NOW, |it| it.member() != Some(b"idle")),
+            [ticket(1), ticket(3)]
+        );
     }
 
     #[test]

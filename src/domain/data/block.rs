@@ -12,6 +12,7 @@ use crate::domain::varint::Reader;
 use crate::domain::{ShareId, Version};
 
 use super::cell::{Cell, Unpacked, VERSION_BYTES, read_version, write_version};
+use super::field_expiry::FieldLife;
 
 /// The most items in a block.
 pub(super) const MAX_ITEMS: usize = 64;
@@ -266,6 +267,15 @@ impl<'a> Item<'a> {
     #[inline]
     pub(super) const fn cells(&self) -> Cells<'a> {
         Cells { base: self.base, reader: Reader(self.bytes) }
+    }
+
+    /// What the lifetime of the field says, if it has one.
+    #[inline]
+    pub(super) fn life(&self) -> Option<FieldLife> {
+        if !Cell::may_have_lifetime(self.bytes) {
+            return None;
+        }
+        FieldLife::of(&self.cell(Some(ShareId::LIFETIME))?)
     }
 
     /// The cell of this share, or the entry of the member.

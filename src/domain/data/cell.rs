@@ -45,6 +45,8 @@ const EXPIRES: u64 = 1 << 8;
 const HAS_NODE: u64 = 1 << 9;
 const HAS_SHARE_NODE: u64 = 1 << 10;
 const IS_FOLLOWED: u64 = 1 << 11;
+/// The kind is 8 more than the lowest flags say.
+const HIGH_KIND: u64 = 1 << 12;
 
 /// Differences and scores below this take fewer than 8 bytes.
 const SMALL: u64 = 1 << 48;
@@ -164,6 +166,26 @@ impl<'a> Cell<'a> {
         ValueKind::of_form(self.form)
     }
 
+    /// The bytes of a value of this kind, unless they are kept as a number.
+    #[inline]
+    pub(super) const fn bytes_of(&self, kind: ValueKind) -> Option<&'a [u8]> {
+        match self.bytes {
+            Unpacked::Held(bytes) if self.form == kind as u8 => Some(bytes),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_field_lifetime(&self) -> bool {
+        self.form == ValueKind::FieldLifetime as u8 && self.share == Some(ShareId::LIFETIME)
+    }
+
+    /// Whether it is a value or a share in a life that has begun at this time.
+    #[inline]
+    pub(in crate::domain) fn counts_from(&self, start: Timestamp) -> bool {
+        self.effective_time() >= start && !self.is_field_lifetime()
+    }
+
     /// The eight bytes of a value of this kind.
     #[inline]
     pub(super) fn word(&self, kind: ValueKind) -> Option<[u8; 8]> {
@@ -178,7 +200,7 @@ impl<'a> Cell<'a> {
     /// See [`KeyedEntry::effective_time`](crate::domain::KeyedEntry::effective_time).
     #[inline]
     pub(super) fn effective_time(&self) -> Timestamp {
-        let share = self.share.filter(|_| !self.is_tombstone());
+        let share = self.share.filter(|it| !self.is_tombstone() && *it != ShareId::LIFETIME);
         share.map_or(self.version.timestamp, |share| share.begun)
     }
 
@@ -246,6 +268,7 @@ impl<'a> Cell<'a> {
             | flag(EXPIRES, self.until.is_some())
             | flag(HAS_NODE, node != base.node)
             | flag(HAS_SHARE_NODE, share_node.is_some())
+            | flag(HIGH_KIND, self.form & 8 != 0)
             | flag(IS_FOLLOWED, is_followed);
         varint::push(out, flags);
         if let Some(name) = name.filter(|_| offset.is_none()) {
@@ -272,6 +295,12 @@ impl<'a> Cell<'a> {
             None if is_followed => varint::push_bytes(out, &self.bytes),
             None => out.extend_from_slice(&self.bytes),
         }
+    }
+
+    /// Whether the cells in these bytes may include the lifetime of a field. Reads only the flags of the first one.
+    #[inline]
+    pub(super) fn may_have_lifetime(bytes: &[u8]) -> bool {
+        Reader(bytes).number() & (HIGH_KIND | IS_FOLLOWED) != 0
     }
 
     /// Reads only the name of the cell at the beginning of these bytes.
@@ -307,7 +336,8 @@ impl<'a> Cell<'a> {
             ShareId { node, begun }
         });
         let until = has(EXPIRES).then(|| Timestamp::from_nanos(reader.word()));
-        let form = (flags & KIND).to_le_bytes()[0] | if has(IS_FREED) { FREED_FORM } else { 0 };
+        let kind = (flags & KIND).to_le_bytes()[0] | u8::from(has(HIGH_KIND)) << 3;
+        let form = kind | if has(IS_FREED) { FREED_FORM } else { 0 };
         let bytes = match (has(IS_NUMBER), form == ValueKind::Sum as u8) {
             (true, true) => Unpacked::Word(reader.signed().to_le_bytes()),
             (true, false) => Unpacked::Word(score_bytes(reader.signed())),

@@ -3,26 +3,30 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use crate::domain::{KeyType, Score, Timestamp, Value};
+use crate::domain::{KeyType, Score, Timestamp, Value, ValueKind};
 
 use super::block::{Cells, Item};
 use super::cell::{Cell, Unpacked};
 use super::counter;
+use super::field_expiry::{Expiries, FieldLife, ended};
 use super::parts::{Indexes, landmark};
 use super::tree::Tree;
 
 /// A scan returns a collection with at most so many members at once, as Redis does.
 const SCANNED_AT_ONCE: usize = 128;
 
-/// A snapshot of the members of a hash, a set, a sorted set or a list.
+/// A snapshot of the members of a hash, a set, a sorted set, a list or a stream.
 ///
 /// Its length costs O(1). A member by name or by rank costs O(log n), and the next one O(1).
 #[derive(Clone, Default)]
 pub struct Collection {
     pub(super) members: Tree,
-    /// See [`Indexes`]. A small collection has neither.
+    /// See [`Indexes`]. A small collection has none.
     pub(super) scores: Option<Tree>,
     landmarks: Option<Tree>,
+    pub(super) pending: Option<Tree>,
+    /// Only if a member has a lifetime.
+    expiries: Option<Box<Tree>>,
 }
 
 /// A member of a collection.
@@ -36,7 +40,33 @@ pub struct Element<'a> {
 impl Collection {
     pub(super) fn new(members: Tree, indexes: Option<&Indexes>) -> Self {
         let scores = indexes.map(|indexes| indexes.scores.clone());
-        Self { members, scores, landmarks: indexes.map(|indexes| indexes.landmarks.clone()) }
+        let expiring = indexes.filter(|_| members.totals().lifetimes > 0);
+        let expiries = expiring.map(|indexes| Box::new(indexes.expiries.clone()));
+        Self {
+            members,
+            scores,
+            landmarks: indexes.map(|indexes| indexes.landmarks.clone()),
+            pending: indexes.map(|indexes| indexes.pending.clone()),
+            expiries,
+        }
+    }
+
+    /// The number of members that have not expired by now.
+    #[inline]
+    pub(super) fn len_at(&self, now: Timestamp) -> usize {
+        self.len()
+            - Expiries::of(&self.members, self.expiries.as_deref()).map_or(0, |it| it.count(now))
+    }
+
+    /// Takes out the fields that have expired by now. Costs O(log n) for each.
+    #[inline]
+    pub(super) fn drop_expired(&mut self, now: Timestamp) {
+        let Some(expiries) = Expiries::of(&self.members, self.expiries.as_deref()) else { return };
+        for name in expiries.names(now) {
+            for held in ended(&self.members, &name) {
+                self.members.set(Some(&name), held.share, None);
+            }
+        }
     }
 
     /// What a key with these members is. After a network partition, they can be of several kinds. Then the first one counts.
@@ -95,6 +125,18 @@ impl Collection {
     /// All members.
     pub fn elements(&self) -> impl DoubleEndedIterator<Item = Element<'_>> + ExactSizeIterator {
         self.range(0..usize::MAX)
+    }
+
+    /// The fields with these ranks. Those of a small hash are in the order in which they were last set.
+    pub fn fields(&self, ranks: Range<usize>) -> impl Iterator<Item = Element<'_>> {
+        let (mut rest, mut sorted) = (self.range(ranks), Vec::new());
+        if self.len() <= SCANNED_AT_ONCE {
+            sorted.extend(&mut rest);
+            sorted.sort_by_cached_key(|it| {
+                it.cells(Timestamp::ZERO).map(|it| it.effective_time()).min()
+            });
+        }
+        sorted.into_iter().chain(rest)
     }
 
     /// The names of all members.
@@ -156,17 +198,51 @@ impl<'a> Element<'a> {
     /// The bytes of its value. A counter has its number as text.
     #[inline]
     pub fn value(&self) -> Cow<'a, [u8]> {
+        self.value_at(Timestamp::ZERO).unwrap_or_default()
+    }
+
+    /// The same, unless it is a field that has expired by now.
+    #[inline]
+    pub(super) fn value_at(&self, now: Timestamp) -> Option<Cow<'a, [u8]>> {
         match self.first.bytes {
             Unpacked::Held(bytes) if self.first.share.is_none() && self.shares.is_empty() => {
-                bytes.into()
+                Some(bytes.into())
             }
-            _ => counter::value(&self.first, self.shares.clone()),
+            _ => {
+                let mut cells = self.cells(now);
+                Some(counter::value(&cells.next()?, cells))
+            }
         }
     }
 
     /// A copy of its value, of the kind that it was written as.
     pub fn to_value(&self) -> Value {
-        counter::found(&self.first, self.shares.clone(), None).value
+        let mut cells = self.cells(Timestamp::ZERO);
+        counter::found(&cells.next().unwrap_or(self.first), cells, None).value
+    }
+
+    /// When it expires, if it is a field that does.
+    pub fn expires(&self) -> Option<Timestamp> {
+        let life = self.life()?;
+        self.cells(Timestamp::ZERO).find_map(|cell| life.expires(&cell))
+    }
+
+    fn life(&self) -> Option<FieldLife> {
+        FieldLife::of(&self.first).or_else(|| FieldLife::of(&self.shares.clone().next()?))
+    }
+
+    /// Its entry and its shares, as far as they count now.
+    fn cells(&self, now: Timestamp) -> impl Iterator<Item = Cell<'a>> + use<'a> {
+        let start = self.life().unwrap_or_default().start(now);
+        std::iter::once(self.first)
+            .chain(self.shares.clone())
+            .filter(move |it| it.counts_from(start))
+    }
+
+    /// The bytes of its value, if that has this kind.
+    #[inline]
+    pub(super) const fn bytes_of(&self, kind: ValueKind) -> Option<&'a [u8]> {
+        self.first.bytes_of(kind)
     }
 
     /// Its score, if it has one.

@@ -109,8 +109,8 @@ pub(in crate::domain) fn found<'a>(
     held: Option<&Entry>,
 ) -> Found {
     if let Some((total, timestamp)) = total(first, others) {
-        return Found { value: Value::new(total.to_string()), timestamp };
+        return Found { value: Value::new(total.to_string()), timestamp, expires: None };
     }
     let value = held.and_then(Entry::value).cloned().unwrap_or_else(|| first.to_value());
-    Found { value, timestamp: first.version.timestamp }
+    Found { value, timestamp: first.version.timestamp, expires: None }
 }

@@ -1,4 +1,4 @@
-//! Floors: one entry that removes many elements of a list, so that a queue leaves no tombstones.
+//! Floors: one entry that removes many elements of a list or entries of a stream, so that a queue leaves no tombstones.
 //!
 //! A pushed element has the time of its push and the id of its node in its [position](super::list). A floor covers the positions
 //! that one process has given out up to some time. Only that process writes the floor, and only raises it over elements that it

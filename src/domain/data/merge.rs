@@ -13,7 +13,8 @@
 use std::cmp::Ordering;
 
 use crate::domain::{
-    Entry, Key, KeyHash, KeyState, KeyedEntry, LATE_NS, PARTITION_BUCKETS, Part, Timestamp, Version,
+    Entry, Key, KeyHash, KeyState, KeyedEntry, LATE_NS, PARTITION_BUCKETS, Part, ShareId,
+    Timestamp, Version,
 };
 
 use super::block::{Item, Name};
@@ -27,6 +28,9 @@ use super::tree::Times;
 
 /// How many parts are freed or forgotten in one step. That takes about a millisecond.
 const STEP: usize = if cfg!(test) { 100 } else { 500 };
+
+/// The same for fields that expire. Each has several parts, and places in indexes.
+const FIELD_STEP: usize = STEP / 4;
 
 const NEVER: Timestamp = Timestamp::from_nanos(u64::MAX);
 
@@ -82,6 +86,8 @@ pub struct Effect {
     pub before: StoreStats,
     /// What it holds now.
     pub after: StoreStats,
+    /// 1 if it has become a key that will expire, -1 if it no longer is one, or else 0.
+    pub expiring_keys: i64,
     /// When it has to be [ended](KeyChange::End) or [freed](KeyChange::Free), if that is earlier than before.
     pub due: Option<Timestamp>,
 }
@@ -97,6 +103,7 @@ impl Effect {
         self.ledger.digests.iter_mut().zip(next.ledger.digests).for_each(|(all, one)| *all ^= one);
         self.ledger.garbage.extend(next.ledger.garbage);
         self.after = next.after;
+        self.expiring_keys += next.expiring_keys;
         self.due = self.due.into_iter().chain(next.due).min();
     }
 
@@ -165,6 +172,14 @@ impl Editor<'_> {
             && self.forgettable(horizon).end > Timestamp::ZERO
         {
             while !self.forget(horizon).1 {}
+        }
+        if write.key.share() == Some(ShareId::LIFETIME)
+            && let (Some(parts), Some(name)) = (&self.state.parts, write.key.member())
+            && parts
+                .find(Some(name), write.key.share())
+                .is_some_and(|(_, held)| held.version < write.entry.version)
+        {
+            self.forget_field(name, horizon);
         }
         self.merge(write)
     }
@@ -252,7 +267,7 @@ impl Editor<'_> {
         let start = self.known_start(life, newest);
         let tier = match () {
             () if cell.is_tombstone() => Tier::Removed,
-            () if cell.is_lost() => Tier::Lost,
+            () if cell.is_lost() => Tier::Hidden,
             () if cell.is_freed() => Tier::Freed,
             () if cell.effective_time() < start => Tier::Ended,
             () => Tier::Live,
@@ -272,6 +287,9 @@ impl Editor<'_> {
                     Some((tier, &cell)),
                 );
             }
+        }
+        if let Some(name) = name {
+            self.parts().reveal(name, start);
         }
         Ok(old.map(|(_, old)| old.version))
     }
@@ -346,6 +364,42 @@ impl Editor<'_> {
         !std::mem::replace(&mut self.state.has_expired, true)
     }
 
+    /// Fields that have expired by now no longer count. Nothing changes for readers or for the digest. This takes one step, and
+    /// returns the names of its fields.
+    pub fn end_fields(&mut self, now: Timestamp) -> Vec<Vec<u8>> {
+        let expiries = self.state.parts.as_ref().and_then(|parts| parts.expiries());
+        let names: Vec<_> =
+            expiries.map(|it| it.names(now).take(FIELD_STEP).collect()).unwrap_or_default();
+        for name in &names {
+            self.parts().hide(name);
+            self.is_changed = true;
+        }
+        names
+    }
+
+    /// Undoes that for fields that live now, after the clock was ahead.
+    pub fn restore_fields(&mut self, now: Timestamp) {
+        for name in self.state.parts.as_ref().map(|it| it.hidden_early(now)).unwrap_or_default() {
+            self.reveal(&name);
+        }
+    }
+
+    fn reveal(&mut self, name: &[u8]) {
+        let newest = self.parts()[Tier::Live].times().newest;
+        let start = self.known_start(self.state.life(), newest);
+        self.parts().reveal(name, start);
+        self.is_changed = true;
+    }
+
+    /// Returns how many entries were dropped.
+    fn forget_field(&mut self, name: &[u8], horizon: Timestamp) -> u64 {
+        let found = self.parts().forgettable_of(name, horizon);
+        for held in &found {
+            self.set_held(held, None);
+        }
+        found.len() as u64
+    }
+
     fn free(&mut self, through: Timestamp) -> bool {
         self.end(through);
         let life = self.state.life();
@@ -378,7 +432,7 @@ impl Editor<'_> {
         let is_alive = |cell: &Cell<'_>| cell.effective_time() >= start;
         let found = self.search(Tier::Freed, |times| times.newest >= start, &mut all, is_alive);
         for held in &found {
-            self.set_held(held, lost(&held.entry).as_ref().map(|lost| (Tier::Lost, lost)));
+            self.set_held(held, lost(&held.entry).as_ref().map(|lost| (Tier::Hidden, lost)));
         }
         is_own_lost || !found.is_empty()
     }
@@ -402,6 +456,9 @@ impl Editor<'_> {
             .filter(|(_, it)| it.version == version)
             .map(|(tier, it)| (tier, it.to_entry()))?;
         self.set_part(key.member(), Some((tier, &Cell::of(&entry, key.share()))), None);
+        if let Some(name) = key.member() {
+            self.reveal(name);
+        }
         // It may be from a clock that was ahead.
         if self.parts()[tier].times().newest == version.timestamp {
             self.parts().narrow(tier, |times| times.newest >= version.timestamp);
@@ -416,6 +473,11 @@ impl Editor<'_> {
     pub fn forget(&mut self, horizon: Timestamp) -> (u64, bool) {
         let forgettable = self.forgettable(horizon);
         let (mut dropped, mut budget) = (0, STEP);
+        let fields = self.state.parts.as_ref().map(|it| it.forgettable_fields(horizon, FIELD_STEP));
+        for name in fields.unwrap_or_default() {
+            dropped += self.forget_field(&name, horizon);
+            budget -= STEP / FIELD_STEP;
+        }
         for tier in Tier::ALL {
             let may_match = |times: Times| forgettable.may_include(tier, times);
             let goes = |cell: &Cell<'_>| forgettable.includes_part(cell);

@@ -12,7 +12,9 @@ use crate::domain::{Entry, KeyHash, PARTITION_BUCKETS, ShareId, Timestamp, Value
 
 use super::block::Name;
 use super::cell::Cell;
+use super::field_expiry::{expiry_place, lifetime_place};
 use super::sorted_set::index_name;
+use super::stream::pending_index_name;
 use super::tree::{Times, Tree};
 
 /// One in so many members is a landmark.
@@ -29,13 +31,13 @@ pub(super) enum Tier {
     Removed,
     /// Its value was [freed](crate::domain::Value::freed).
     Freed,
-    /// Its value is [lost](crate::domain::Value::lost).
-    Lost,
+    /// Its value is [lost](crate::domain::Value::lost), or it belongs to a field that has [expired](super::field_expiry).
+    Hidden,
 }
 
 impl Tier {
     pub(super) const ALL: [Self; 5] =
-        [Self::Live, Self::Ended, Self::Removed, Self::Freed, Self::Lost];
+        [Self::Live, Self::Ended, Self::Removed, Self::Freed, Self::Hidden];
 }
 
 /// A digest, or a change of it, for each bucket of a partition.
@@ -54,6 +56,12 @@ pub(super) struct Indexes {
     pub(super) scores: Tree,
     /// Some members by their [cursor](landmark) and name. They stay as long as any tier has them.
     pub(super) landmarks: Tree,
+    /// The pending entries of a stream, by [group, consumer and id](pending_index_name).
+    pub(super) pending: Tree,
+    /// The live fields that expire, by [time and name](expiry_place).
+    pub(super) expiries: Tree,
+    /// The lifetimes of fields in all tiers, by [when they are forgotten](lifetime_place).
+    pub(super) lifetimes: Tree,
     digests: Digests,
 }
 
@@ -110,16 +118,21 @@ impl Parts {
     }
 
     pub(super) fn memory_bytes(&self) -> u64 {
-        let indexes = self.indexes.iter().flat_map(|it| [&it.scores, &it.landmarks]);
+        let indexes = self
+            .indexes
+            .iter()
+            .flat_map(|it| [&it.scores, &it.landmarks, &it.pending, &it.expiries, &it.lifetimes]);
         let trees: u64 =
             self.tiers.iter().chain(indexes).map(|tree| tree.totals().memory_bytes).sum();
         trees + (size_of::<Self>() + size_of::<Indexes>()) as u64
     }
 
-    /// About how much memory the landmarks of members take that are not live.
+    /// About how much memory the indexes take for members that are not live.
     pub(super) fn dead_index_bytes(&self) -> u64 {
         let all: usize = self.tiers.iter().map(Tree::len).sum();
-        let bytes = self.indexes.as_ref().map_or(0, |it| it.landmarks.totals().memory_bytes);
+        let bytes = self.indexes.as_ref().map_or(0, |it| {
+            it.landmarks.totals().memory_bytes + it.lifetimes.totals().memory_bytes
+        });
         let dead = (all - self[Tier::Live].len()) as u64;
         bytes.saturating_mul(dead).checked_div(all as u64).unwrap_or(0)
     }
@@ -170,12 +183,7 @@ impl Parts {
         ledger: &mut Ledger,
     ) {
         let Some(share) = new.or(old).map(|(_, cell)| cell.share) else { return };
-        if let Some((tier, _)) = old.filter(|(tier, _)| Some(*tier) != new.map(|(tier, _)| tier)) {
-            self[tier].set(name, share, None);
-        }
-        if let Some((tier, cell)) = new {
-            self[tier].set(name, share, Some(cell));
-        }
+        self.place(name, share, old.map(|(tier, _)| tier), new);
         let part = key.of_part(name, share);
         let change = old.iter().chain(&new).fold(0, |all, (_, cell)| all ^ cell.fingerprint(part));
         flip(&mut ledger.digests, part, change);
@@ -186,13 +194,50 @@ impl Parts {
         indexes.replace(name, old, new, is_gone);
     }
 
+    /// Takes a cell out of one tier, and puts one into the same or another.
+    #[inline]
+    fn place(
+        &mut self,
+        name: Name<'_>,
+        share: Option<ShareId>,
+        from: Option<Tier>,
+        to: Option<(Tier, &Cell<'_>)>,
+    ) {
+        let expiry = |parts: &Self| {
+            let is_indexed = parts[Tier::Live].totals().lifetimes > 0 && parts.indexes.is_some();
+            if is_indexed { expiry_place(parts[Tier::Live].get(name)?) } else { None }
+        };
+        let before = expiry(self);
+        if let Some(tier) = from.filter(|tier| Some(*tier) != to.map(|(tier, _)| tier)) {
+            self[tier].set(name, share, None);
+        }
+        if let Some((tier, cell)) = to {
+            self[tier].set(name, share, Some(cell));
+        }
+        let after = expiry(self);
+        if let Some(indexes) = &mut self.indexes {
+            reindex(&mut indexes.expiries, before.as_deref(), after.as_deref());
+        }
+    }
+
+    /// Moves a cell to another tier. The digests stay the same.
+    pub(super) fn relocate(&mut self, held: &Held, to: Tier) {
+        let (name, cell) = (held.name.as_deref(), held.cell());
+        self.place(name, held.share, Some(held.tier), Some((to, &cell)));
+        if let (Some(indexes), Some(name)) = (&mut self.indexes, name) {
+            indexes.replace(name, Some((held.tier, &cell)), Some((to, &cell)), || false);
+        }
+    }
+
     /// Drops all parts, in O(1).
     pub(super) fn clear(&mut self, key: KeyHash, ledger: &mut Ledger) {
         let digests =
             self.indexes.as_ref().map_or_else(|| self.count_digests(key), |it| it.digests);
         ledger.digests.iter_mut().zip(digests).for_each(|(all, one)| *all ^= one);
         let Self { tiers, indexes } = std::mem::take(self);
-        let indexes = indexes.into_iter().flat_map(|it| [it.scores, it.landmarks]);
+        let indexes = indexes
+            .into_iter()
+            .flat_map(|it| [it.scores, it.landmarks, it.pending, it.expiries, it.lifetimes]);
         ledger
             .garbage
             .extend(tiers.into_iter().chain(indexes).filter(|it| it.as_block().is_none()));
@@ -219,6 +264,9 @@ impl Parts {
                 indexes.replace(name, None, Some((tier, &cell)), || false);
             }
         });
+        for place in self[Tier::Live].items(0..usize::MAX).filter_map(expiry_place) {
+            reindex(&mut indexes.expiries, None, Some(&place));
+        }
         self.indexes = Some(Box::new(indexes));
     }
 
@@ -230,14 +278,12 @@ impl Parts {
             return;
         }
         if live.newest >= start || self[Tier::Live].len() < self[Tier::Ended].len() {
-            return self.shift(
-                Tier::Live,
-                Tier::Ended,
-                |it| it.oldest < start,
-                |time| time < start,
-            );
+            self.shift(Tier::Live, Tier::Ended, |it| it.oldest < start, |time| time < start);
+            return;
         }
-        ledger.garbage.extend(self.indexes.as_mut().map(|it| std::mem::take(&mut it.scores)));
+        let indexes = self.indexes.iter_mut().flat_map(|it| [&mut it.scores, &mut it.pending]);
+        ledger.garbage.extend(indexes.map(std::mem::take));
+        ledger.garbage.extend(self.indexes.as_mut().map(|it| std::mem::take(&mut it.expiries)));
         let live = std::mem::take(&mut self[Tier::Live]);
         let earlier = std::mem::replace(&mut self[Tier::Ended], live);
         for item in earlier.items(0..usize::MAX) {
@@ -250,30 +296,30 @@ impl Parts {
     /// Makes exactly those parts live that have a value and this effective time or a later one.
     pub(super) fn live_from(&mut self, start: Timestamp, ledger: &mut Ledger) {
         self.end_before(start, ledger);
-        self.shift(Tier::Ended, Tier::Live, |it| it.newest >= start, |time| time >= start);
+        let revived =
+            self.shift(Tier::Ended, Tier::Live, |it| it.newest >= start, |time| time >= start);
+        for name in revived.into_iter().filter_map(|held| held.name) {
+            self.reveal(&name, start);
+        }
     }
 
-    /// Moves the parts with certain effective times to another tier. The digests stay the same.
+    /// Moves the parts with certain effective times to another tier, and returns them.
     fn shift(
         &mut self,
         from: Tier,
         to: Tier,
         may_match: impl Fn(Times) -> bool,
         moves: impl Fn(Timestamp) -> bool,
-    ) {
+    ) -> Vec<Held> {
         let mut all = usize::MAX;
         let found = self.search(from, &may_match, &mut all, |cell| moves(cell.effective_time()));
         for held in &found {
-            let (name, cell) = (held.name.as_deref(), held.cell());
-            self[from].set(name, held.share, None);
-            self[to].set(name, held.share, Some(&cell));
-            if let (Some(indexes), Some(name)) = (&mut self.indexes, name) {
-                indexes.replace(name, Some((from, &cell)), Some((to, &cell)), || false);
-            }
+            self.relocate(held, to);
         }
         if !found.is_empty() {
             self.narrow(from, may_match);
         }
+        found
     }
 
     /// Makes the times of a tier exact, as far as they `may_match`.
@@ -301,9 +347,23 @@ impl Indexes {
                 self.scores.set(Some(&index_name(score, name)), None, cell);
             }
         }
-        // Lists are not scanned.
-        let is_scanned =
-            |(_, cell): (Tier, &Cell<'_>)| cell.has_value() && cell.kind() != ValueKind::Element;
+        let place = |(_, cell): (Tier, &Cell<'_>)| lifetime_place(name, cell);
+        reindex(
+            &mut self.lifetimes,
+            old.and_then(place).as_deref(),
+            new.and_then(place).as_deref(),
+        );
+        for (part, blank) in [(old, None), (new, Some(&Cell::BLANK))] {
+            if let Some((Tier::Live, cell)) = part
+                && let Some(name) = pending_index_name(name, cell)
+            {
+                self.pending.set(Some(&name), None, blank);
+            }
+        }
+        // Lists and streams are not scanned.
+        let is_scanned = |(_, cell): (Tier, &Cell<'_>)| {
+            cell.has_value() && cell.kind() != ValueKind::Element && !cell.kind().is_of_stream()
+        };
         let comes = new.is_some_and(is_scanned) && !old.is_some_and(is_scanned);
         let may_go = new.is_none() && !self.landmarks.is_empty();
         if (comes || may_go)
@@ -312,6 +372,16 @@ impl Indexes {
         {
             let name = [&cursor.to_be_bytes(), name].concat();
             self.landmarks.set(Some(&name), None, comes.then_some(&Cell::BLANK));
+        }
+    }
+}
+
+/// Replaces a name in an index.
+#[inline]
+fn reindex(index: &mut Tree, old: Name<'_>, new: Name<'_>) {
+    for (name, cell) in [(old, None), (new, Some(&Cell::BLANK))] {
+        if name.is_some() && old != new {
+            index.set(name, None, cell);
         }
     }
 }

@@ -16,18 +16,23 @@ use crate::domain::shared_bytes::joined;
 use crate::domain::varint::{self, Reader};
 use crate::domain::{
     Entry, Found, Key, KeyHash, KeyState, KeyType, KeyedEntry, NodeId, Part, ReadTarget, ShareId,
-    Timestamp, Usage, Value, Version,
+    Timestamp, Usage, Value, ValueKind, Version,
 };
 
+use super::bitmap::Bitmap;
 use super::block::{Block, Item, MAX_BYTES, Name};
 use super::cell::{Cell, Unpacked};
 use super::collection::{Collection, key_type_of};
 use super::counter;
 use super::expiry::{KEPT_NS, Life};
+use super::field_expiry::FieldLife;
 use super::floor::Floor;
+use super::hash::Hash;
 use super::merge::{Editor, Effect, Forgettable};
+use super::pages::{self, Pages};
 use super::parts::{Ledger, Parts, Tier};
 use super::stats::StoreStats;
+use super::string;
 use super::tree::{Tree, checksum};
 
 /// A record is packed if its key and its own value together are not longer, and its parts fit into [`MAX_BYTES`].
@@ -231,6 +236,11 @@ impl Record {
         let key_bytes = self.key().len();
         effect.before = state.stats(key_bytes).with_memory(memory);
         let due_before = state.due();
+        let will_expire = |state: &State, counts: StoreStats| {
+            let may = counts.expiring > 0 && counts.keys > 0 && !state.has_expired;
+            i64::from(may && state.life().until.is_some())
+        };
+        effect.expiring_keys = -will_expire(&state, effect.before);
         let mut editor = Editor {
             key,
             state: &mut state,
@@ -243,6 +253,7 @@ impl Record {
         state.parts.take_if(|parts| parts.is_empty());
         effect.due = state.due().filter(|due| due_before.is_none_or(|before| *due < before));
         effect.after = state.stats(key_bytes);
+        effect.expiring_keys += will_expire(&state, effect.after);
         match (state.fits(key_bytes, boxed.is_some()), boxed) {
             (_, None) if !is_changed => {}
             (true, _) => *self = state.pack(self.key()),
@@ -331,7 +342,20 @@ impl Record {
             (*tier == Tier::Removed || life != Life::default())
                 && self.tier(*tier).is_some_and(|tree| forgettable.may_include(*tier, tree.times()))
         };
-        forgettable.includes_head(own.as_ref()) != (false, false) || Tier::ALL.iter().any(may_go)
+        forgettable.includes_head(own.as_ref()) != (false, false)
+            || Tier::ALL.iter().any(may_go)
+            || (self.has_field_lifetimes()
+                && self.parts().is_some_and(|it| !it.forgettable_fields(horizon, 1).is_empty()))
+    }
+
+    /// Whether it holds the lifetime of any field.
+    pub fn has_field_lifetimes(&self) -> bool {
+        Tier::ALL.into_iter().any(|tier| match self.state() {
+            Some(state) => state.parts.as_ref().is_some_and(|it| it[tier].totals().lifetimes > 0),
+            None => self
+                .section(TIERS + tier as usize)
+                .is_some_and(|bytes| Block::new(bytes).items().any(|it| it.life().is_some())),
+        })
     }
 
     /// When the key lives.
@@ -351,17 +375,26 @@ impl Record {
         )
     }
 
-    /// The cells with this name that have a value now: the entry of the member first, if there is one.
-    fn live_cells(&self, name: Name<'_>, start: Timestamp) -> impl Iterator<Item = Cell<'_>> {
+    /// The cells with this name that have a value now: the entry of the member first, if there is one. Also the lifetime of the field.
+    fn live_cells(
+        &self,
+        name: Name<'_>,
+        now: Timestamp,
+    ) -> (impl Iterator<Item = Cell<'_>>, Option<FieldLife>) {
+        let (life, own) = self.live_own(now);
+        let start = life.start(now);
         let has_later = |state: &State| {
             state.parts.as_ref().is_some_and(|it| it[Tier::Ended].times().newest >= start)
         };
         let ended =
             self.state().is_none_or(has_later).then(|| self.item(Tier::Ended, name)).flatten();
+        let item = self.item(Tier::Live, name);
+        let field = item.iter().chain(&ended).find_map(Item::life);
+        let start = field.map_or(start, |field| start.max(field.start(now)));
         // The entry of a member covers older shares. So if any of its cells has ended, that is the first one.
-        let cells =
-            ended.into_iter().chain(self.item(Tier::Live, name)).flat_map(|item| item.cells());
-        cells.filter(move |cell| cell.effective_time() >= start)
+        let cells = ended.into_iter().chain(item).flat_map(|item| item.cells());
+        let cells = cells.filter(move |cell| cell.counts_from(start));
+        (own.filter(|_| name.is_none()).into_iter().chain(cells), field)
     }
 
     /// The entry and the shares of the key or of a member that count now.
@@ -370,8 +403,7 @@ impl Record {
         member: Name<'_>,
         now: Timestamp,
     ) -> impl Iterator<Item = Cell<'_>> {
-        let (life, own) = self.live_own(now);
-        own.filter(|_| member.is_none()).into_iter().chain(self.live_cells(member, life.start(now)))
+        self.live_cells(member, now).0
     }
 
     /// The bytes of the key's value, if it has one now. A counter has its number as text.
@@ -383,8 +415,51 @@ impl Record {
         {
             return Some(bytes.into());
         }
+        if !self.has_pages(now) {
+            return self.base_value(now);
+        }
+        let string = Bitmap::of(self, now);
+        Some(string.bytes(0..string.len()).into_owned().into())
+    }
+
+    /// The same without its pages.
+    pub(super) fn base_value(&self, now: Timestamp) -> Option<Cow<'_, [u8]>> {
         let mut cells = self.live_value(None, now);
         Some(counter::value(&cells.next()?, cells))
+    }
+
+    /// Whether it is a string with live pages: a bitmap or a `HyperLogLog`.
+    #[inline]
+    pub fn has_pages(&self, now: Timestamp) -> bool {
+        self.holds_pages() && self.pages(now).iter().any(Option::is_some)
+    }
+
+    /// The live pages of bits, and those of registers.
+    pub(super) fn pages(&self, now: Timestamp) -> [Option<Pages>; 2] {
+        let live = self.holds_pages().then(|| self.live_parts(self.life(), now));
+        [ValueKind::Bits, ValueKind::Registers].map(|kind| Pages::of(&live.as_ref()?.members, kind))
+    }
+
+    /// Whether there are pages with a value, live or not.
+    #[inline]
+    fn holds_pages(&self) -> bool {
+        [Tier::Live, Tier::Ended]
+            .into_iter()
+            .any(|tier| self.first_page(tier).is_some_and(|it| it.first().1.kind().is_page()))
+    }
+
+    /// The first member in a tier that is named like a page.
+    #[inline]
+    fn first_page(&self, tier: Tier) -> Option<Item<'_>> {
+        let first = if let Some(state) = self.state() {
+            let tree = &state.parts.as_ref()?[tier];
+            tree.items(tree.rank(Some(pages::PREFIX))..usize::MAX).next()
+        } else {
+            let block = Block::new(self.section(TIERS + tier as usize)?);
+            let (Ok(index) | Err(index)) = block.search(Some(pages::PREFIX));
+            (index < block.len()).then(|| block.item(index))
+        };
+        first.filter(|item| item.name().is_some_and(|name| name.starts_with(pages::PREFIX)))
     }
 
     #[inline]
@@ -397,11 +472,23 @@ impl Record {
 
     /// What a reader of the key, or of this member, finds now.
     pub fn found(&self, member: Option<&[u8]>, now: Timestamp) -> Option<Found> {
-        let mut cells = self.live_value(member, now);
-        let first = cells.next()?;
+        let (mut cells, field) = self.live_cells(member, now);
+        if member.is_none() && self.has_pages(now) {
+            let pages = self.pages(now).into_iter().filter_map(|pages| pages?.newest());
+            let timestamp = cells.map(|cell| cell.version.timestamp).chain(pages).max()?;
+            return Some(Found {
+                value: string::value(&self.value(now)?, None),
+                timestamp,
+                expires: None,
+            });
+        }
+        let first = cells.next().filter(|first| !first.kind().is_page())?;
+        let expires =
+            field.and_then(|it| self.live_value(member, now).find_map(|cell| it.expires(&cell)));
         // A long value is not copied.
         let held = self.state().and_then(|state| state.own.as_ref()).filter(|_| member.is_none());
-        Some(counter::found(&first, cells, held.filter(|own| own.version == first.version)))
+        let held = held.filter(|own| own.version == first.version);
+        Some(Found { expires, ..counter::found(&first, cells, held) })
     }
 
     /// What the key is, if it lives now.
@@ -410,21 +497,23 @@ impl Record {
         if own.is_some() {
             return Some(KeyType::Value);
         }
+        let of_all =
+            || Some(self.live_parts(life, now)).filter(|it| it.len_at(now) > 0)?.key_type();
         if !self.tier_is_empty(Tier::Ended) {
-            return self.live_parts(life, now).key_type();
+            return of_all();
         }
         let first = match self.state() {
             Some(state) => state.parts.as_ref()?[Tier::Live].items(0..1).next(),
             None => self.section(TIERS).map(|bytes| Block::new(bytes).item(0)),
         };
         let (name, cell, _) = first?.first();
-        if life.includes(cell.effective_time(), now) {
+        if cell.counts_from(life.start(now).max(first?.life().unwrap_or_default().start(now))) {
             return Some(key_type_of(name, &cell));
         }
-        self.live_parts(life, now).key_type()
+        of_all()
     }
 
-    /// The parts that live now.
+    /// The parts that live now, and the fields that have just expired.
     fn live_parts(&self, life: Life, now: Timestamp) -> Collection {
         let start = life.start(now);
         let tree = self.tier(Tier::Live).filter(|live| live.times().newest >= start);
@@ -447,14 +536,44 @@ impl Record {
 
     /// The number of members that live now.
     pub fn count(&self, now: Timestamp) -> usize {
-        self.live_parts(self.life(), now).len()
+        self.live_parts(self.life(), now).len_at(now)
     }
 
     /// The members that live now, if the key has this type. A key that does not live has none. `None` if it has another type.
     pub fn collection(&self, wanted: KeyType, now: Timestamp) -> Option<Collection> {
         let (life, own) = self.live_own(now);
-        let members = own.is_none().then(|| self.live_parts(life, now))?;
+        let mut members = own.is_none().then(|| self.live_parts(life, now))?;
+        members.drop_expired(now);
         members.key_type().is_none_or(|found| found == wanted).then_some(members)
+    }
+
+    /// The same for a hash of which only some fields are read.
+    pub fn hash(&self, now: Timestamp) -> Option<Hash> {
+        let (life, own) = self.live_own(now);
+        let fields = own.is_none().then(|| self.live_parts(life, now))?;
+        let is_hash = fields.key_type().is_none_or(|found| found == KeyType::Map);
+        is_hash.then(|| Hash { len: fields.len_at(now), fields, now })
+    }
+
+    /// The lifetime that makes a field expire at `until`, or never, if it is written now.
+    pub fn field_lifetime(
+        &self,
+        name: &[u8],
+        until: Option<Timestamp>,
+        now: Timestamp,
+        horizon: Timestamp,
+    ) -> Value {
+        let oldest = self.live_value(Some(name), now).map(|it| it.effective_time()).min();
+        self.field_life(name).unwrap_or_default().next(until, oldest.unwrap_or(now), now, horizon)
+    }
+
+    /// Whether it holds a lifetime of this field, running or not.
+    pub fn has_field_lifetime(&self, name: &[u8]) -> bool {
+        self.field_life(name).is_some()
+    }
+
+    fn field_life(&self, name: &[u8]) -> Option<FieldLife> {
+        Tier::ALL.into_iter().find_map(|tier| self.item(tier, Some(name))?.life())
     }
 
     /// When the key expires, if it lives now and does.
@@ -471,6 +590,8 @@ impl Record {
         let (life, own) = self.live_own(now);
         let is_known = life.has_lifetime || own.is_some() || horizon == Timestamp::ZERO;
         let oldest = (!is_known).then(|| self.live_parts(life, now).oldest()).flatten();
+        // An expired field may have been extended elsewhere.
+        let horizon = self.tier(Tier::Hidden).map_or(horizon, |it| horizon.min(it.times().oldest));
         Value::later_lifetime(
             oldest.map(|oldest| oldest.min(horizon)).max(life.end_before(now)),
             until,
@@ -531,7 +652,9 @@ impl Record {
     /// A number that changes with the value and the members that live now. It is 0 if nothing does.
     pub fn checksum(&self, now: Timestamp) -> u64 {
         let (life, own) = self.live_own(now);
-        own.as_ref().map_or(0, checksum).wrapping_add(self.live_parts(life, now).checksum())
+        let mut members = self.live_parts(life, now);
+        members.drop_expired(now);
+        own.as_ref().map_or(0, checksum).wrapping_add(members.checksum())
     }
 
     /// The own entry and the lifetime of the key, or the entry of a part as if it were the own one.
@@ -572,6 +695,14 @@ impl Record {
             for item in Tier::ALL.into_iter().filter_map(|tier| self.item(tier, key.member())) {
                 add(item);
             }
+            let has_pages = |tier: &Tier| !key.is_part() && self.first_page(*tier).is_some();
+            for tree in Tier::ALL.into_iter().filter(has_pages).filter_map(|tier| self.tier(tier)) {
+                for item in
+                    tree.items(tree.rank(Some(pages::PREFIX))..tree.rank(Some(pages::BEHIND)))
+                {
+                    add(item);
+                }
+            }
             return KeyState { parts: found.into_iter().collect(), ..self.head() };
         };
         let parts = self.parts().unwrap_or_default();
@@ -579,7 +710,10 @@ impl Record {
         let first =
             after.as_ref().and_then(Key::member).map_or(Vec::new(), |name| [name, &[0]].concat());
         let mut tiers = Tier::ALL.map(|tier| {
-            (tier, parts[tier].items(parts[tier].rank(Some(&first))..usize::MAX).peekable())
+            // Pages are no members to a client.
+            let has_pages = self.first_page(tier).is_some_and(|it| it.first().1.kind().is_page());
+            let first = if has_pages { pages::BEHIND.max(&first) } else { &first };
+            (tier, parts[tier].items(parts[tier].rank(Some(first))..usize::MAX).peekable())
         });
         let (mut last, mut through, mut left, mut bytes) = (None, None, *limit, 0);
         while let Some(name) = tiers.iter_mut().filter_map(|(_, items)| items.peek()?.name()).min()
@@ -698,8 +832,9 @@ impl State {
     /// See [`Record::due`].
     fn due(&self) -> Option<Timestamp> {
         let life = self.life();
+        let field = self.parts.as_ref().and_then(|parts| parts.expiries()?.first());
         if life == Life::default() {
-            return None;
+            return field;
         }
         let oldest = |tier| self.parts.as_ref().map(|parts| parts[tier].times().oldest);
         let own = self.own.as_ref().filter(|_| self.own_lives(life).is_some());
@@ -715,7 +850,7 @@ impl State {
             .after
             .filter(|after| is_before(own, after) || is_before(oldest(Tier::Ended), after));
         let freed = this_life.into_iter().chain(life_before).map(|end| end.plus_nanos(KEPT_NS));
-        freed.chain(ends).min()
+        freed.chain(ends).chain(field).min()
     }
 
     /// Whether it is small enough to be packed. One that has outgrown that stays as it is until it is much smaller.

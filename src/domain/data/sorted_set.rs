@@ -202,6 +202,30 @@ pub fn limited(ranks: Range<usize>, end: End, skip: usize, limit: usize) -> Rang
     first..first + len
 }
 
+/// The items that have these ranks in the order of their weights, counted from an end. Items of equal weight keep their order.
+/// Costs O(n + m log m) for m ranks.
+pub fn select<W: Ord, T>(
+    weighted: impl IntoIterator<Item = (W, T)>,
+    end: End,
+    ranks: Range<usize>,
+) -> Vec<T> {
+    let mut items: Vec<_> = weighted.into_iter().enumerate().collect();
+    let order = |(a_place, (a, _)): &(usize, (W, T)), (b_place, (b, _)): &(usize, (W, T))| {
+        let by_weight = if end == End::Left { a.cmp(b) } else { b.cmp(a) };
+        by_weight.then(a_place.cmp(b_place))
+    };
+    if ranks.end < items.len() {
+        items.select_nth_unstable_by(ranks.end, order);
+        items.truncate(ranks.end);
+    }
+    if (1..items.len()).contains(&ranks.start) {
+        items.select_nth_unstable_by(ranks.start, order);
+    }
+    items.drain(..ranks.start.min(items.len()));
+    items.sort_unstable_by(order);
+    items.into_iter().map(|(_, (_, item))| item).collect()
+}
+
 /// When `ZADD` changes a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct AddCondition {
@@ -298,6 +322,19 @@ mod tests {
             for end in [End::Left, End::Right] {
                 let expected = end.first(10..15).skip(skip).take(limit);
                 assert!(end.first(limited(10..15, end, skip, limit)).eq(expected));
+            }
+        }
+    }
+
+    #[test]
+    fn a_selection_is_a_part_of_a_stable_sort() {
+        let weighted: Vec<_> = (0..40).map(|place| (place * 7 % 11, place)).collect();
+        for (end, sign) in [(End::Left, 1), (End::Right, -1)] {
+            let mut sorted = weighted.clone();
+            sorted.sort_by_key(|(weight, _)| sign * weight);
+            for ranks in [0..0, 0..1, 0..40, 1..39, 20..25, 39..99, 40..41, 50..60] {
+                let expected = sorted.iter().skip(ranks.start).take(ranks.len()).map(|it| it.1);
+                assert!(expected.eq(select(weighted.clone(), end, ranks)));
             }
         }
     }

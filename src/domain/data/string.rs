@@ -1,5 +1,7 @@
 //! Strings: the values of keys and of the fields of hashes.
 
+use std::ops::Range;
+
 use crate::domain::{Timestamp, Value, ValueKind};
 
 use super::collection::IndexRange;
@@ -10,12 +12,14 @@ pub fn value(bytes: &[u8], until: Option<Timestamp>) -> Value {
     Value::build(if is_text { ValueKind::Text } else { ValueKind::Binary } as u8, bytes, until)
 }
 
-/// A part of a string.
-pub fn range(bytes: &[u8], IndexRange(start, stop): IndexRange) -> &[u8] {
-    // Unlike in a list, an end before the first byte means the first byte.
-    let first = -i64::try_from(bytes.len()).unwrap_or(i64::MAX);
-    let stop = if start < 0 && stop < start { stop } else { stop.max(first) };
-    bytes.get(IndexRange(start, stop).within(bytes.len())).unwrap_or_default()
+/// The part of a string of this length that a range selects.
+pub fn range(len: usize, IndexRange(start, stop): IndexRange) -> Range<usize> {
+    if start < 0 && stop < start { 0..0 } else { clamped(len, IndexRange(start, stop)) }
+}
+
+/// Unlike in a list, an end before the first byte means the first byte.
+pub fn clamped(len: usize, IndexRange(start, stop): IndexRange) -> Range<usize> {
+    IndexRange(start, stop.max(-i64::try_from(len).unwrap_or(i64::MAX))).within(len)
 }
 
 /// A string with other bytes from an offset on. If it is too short, zero bytes fill the gap.
@@ -47,7 +51,7 @@ mod tests {
 
     #[test]
     fn strings_are_cut_and_overwritten_as_in_redis() {
-        let cut = |start, stop| range(b"hello", IndexRange(start, stop));
+        let cut = |start, stop| &b"hello"[range(5, IndexRange(start, stop))];
         assert_eq!(
             [cut(0, -1), cut(-3, 99), cut(0, -99), cut(-1, -99)],
             [&b"hello"[..], b"llo", b"h", b""]

@@ -41,6 +41,8 @@ pub(super) struct Totals {
     pub(super) cells: u64,
     /// How many of them are shares of counters.
     pub(super) shares: u64,
+    /// How many of those are lifetimes of fields.
+    pub(super) lifetimes: u64,
     /// Bytes of their names, shares and values.
     pub(super) payload_bytes: u64,
     /// Changes whenever a cell does.
@@ -564,6 +566,7 @@ impl Totals {
     fn add(&mut self, name: Name<'_>, cell: &Cell<'_>) {
         self.cells += 1;
         self.shares += u64::from(cell.share.is_some());
+        self.lifetimes += u64::from(cell.is_field_lifetime());
         self.payload_bytes += payload_bytes(name, cell) as u64;
         self.checksum = self.checksum.wrapping_add(checksum(cell));
     }
@@ -571,6 +574,7 @@ impl Totals {
     fn subtract(&mut self, name: Name<'_>, cell: &Cell<'_>) {
         self.cells -= 1;
         self.shares -= u64::from(cell.share.is_some());
+        self.lifetimes -= u64::from(cell.is_field_lifetime());
         self.payload_bytes -= payload_bytes(name, cell) as u64;
         self.checksum = self.checksum.wrapping_sub(checksum(cell));
     }

@@ -17,7 +17,7 @@ async fn increment(node: &Running, quorum: &str) -> Option<i64> {
     number
 }
 
-async fn believe(node: &Running, others: &[&Running], liveness: Liveness) {
+pub async fn believe(node: &Running, others: &[&Running], liveness: Liveness) {
     for other in others {
         node.believe(other, liveness);
     }

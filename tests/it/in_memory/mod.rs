@@ -15,5 +15,6 @@ mod listing;
 mod losses;
 mod nodes;
 mod reachability;
+mod redis_types;
 mod shared_name;
 mod traffic;

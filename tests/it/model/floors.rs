@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use lally::domain::data::Unpacked;
 use lally::domain::data::list::{self, End};
 use lally::domain::{
     Arrival, Collection, Content, Entry, Key, KeyHash, KeyType, KeyedEntry, NodeId, Record,
@@ -20,28 +21,28 @@ use super::seeds;
 
 /// The design, or a simpler one that must fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Variant {
+pub enum Variant {
     AsBuilt,
     FloorContinuesAfterRestart,
     FloorPassesLiveElements,
     PositionsNameNoNode,
 }
 
-const fn at(time: u64) -> Timestamp {
+pub const fn at(time: u64) -> Timestamp {
     Timestamp::from_nanos(time)
 }
 
-fn key() -> Key {
+pub fn key() -> Key {
     Key::new("list").unwrap()
 }
 
 #[derive(Clone)]
-struct Node {
-    writer: ShareId,
-    record: Record,
+pub struct Node {
+    pub writer: ShareId,
+    pub record: Record,
     /// What its log has for certain.
     synced: Record,
-    horizon: Timestamp,
+    pub horizon: Timestamp,
 }
 
 impl Node {
@@ -52,7 +53,7 @@ impl Node {
     }
 
     /// Merges an entry in, through the fence.
-    fn receive(&mut self, write: &KeyedEntry) {
+    pub fn receive(&mut self, write: &KeyedEntry) {
         let fence = Version::new(self.horizon, NodeId::new(u64::MAX));
         let refused = (write.effective_time() <= self.horizon).then_some(fence);
         if Arrival::of(&self.record.read(&write.key), write, refused) == Arrival::New {
@@ -60,7 +61,7 @@ impl Node {
         }
     }
 
-    fn entries(&self) -> Vec<KeyedEntry> {
+    pub fn entries(&self) -> Vec<KeyedEntry> {
         self.record.to_state().into_keyed(&key()).collect()
     }
 
@@ -73,13 +74,13 @@ impl Node {
     }
 }
 
-struct World {
+pub struct World {
     variant: Variant,
-    random: StdRng,
-    nodes: [Node; 3],
-    home: usize,
-    loss: f64,
-    now: u64,
+    pub random: StdRng,
+    pub nodes: [Node; 3],
+    pub home: usize,
+    pub loss: f64,
+    pub now: u64,
     /// Long values need several leaves, and an index.
     value: Value,
     sent: Vec<KeyedEntry>,
@@ -91,7 +92,7 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64, variant: Variant) -> Self {
+    pub fn new(seed: u64, variant: Variant) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         Self {
             variant,
@@ -116,7 +117,7 @@ impl World {
         Version::new(at(self.now + 1), node)
     }
 
-    fn write(&mut self, key: Key, content: Content) {
+    pub fn write(&mut self, key: Key, content: Content) {
         let write = KeyedEntry::new(key, Entry { version: self.next_version(), content });
         self.now += 1;
         for (id, node) in self.nodes.iter_mut().enumerate() {
@@ -138,15 +139,19 @@ impl World {
     }
 
     fn remove(&mut self, ranks: Range<usize>) {
-        let (home, list) = (&self.nodes[self.home], self.nodes[self.home].list());
-        let positions: Vec<_> = list.range(ranks).map(|element| element.name()).collect();
+        let list = self.nodes[self.home].list();
+        self.remove_from(&list, &list.range(ranks).map(|it| it.name()).collect::<Vec<_>>());
+    }
+
+    pub fn remove_from(&mut self, list: &Collection, positions: &[Unpacked<'_>]) {
+        let home = &self.nodes[self.home];
         let seen = if self.variant == Variant::FloorPassesLiveElements {
             &Collection::default()
         } else {
-            &list
+            list
         };
         let writer = ShareId { node: self.next_version().node, ..home.writer };
-        let floor = home.record.floor(writer).raised(seen, &positions, at(self.now));
+        let floor = home.record.floor(writer).raised(seen, positions, at(self.now));
         for position in positions.iter().filter(|it| floor.is_none_or(|floor| !floor.includes(it)))
         {
             self.write(key().with_member(position).unwrap(), Content::Tombstone);
@@ -158,7 +163,7 @@ impl World {
     }
 
     /// What the node loses has reached another one, so that the expected result stays the same.
-    fn restart(&mut self) {
+    pub fn restart(&mut self) {
         let (entries, other) =
             (self.nodes[self.home].entries(), &mut self.nodes[(self.home + 1) % 3]);
         other.record.merge_all(&entries);
@@ -171,14 +176,14 @@ impl World {
         }
     }
 
-    fn compare(&mut self) {
+    pub fn compare(&mut self) {
         for from in [0, 1, 2, 0] {
             let entries = self.nodes[from].entries();
             self.nodes.iter_mut().for_each(|node| node.record.merge_all(&entries));
         }
     }
 
-    fn reach_horizon(&mut self) {
+    pub fn reach_horizon(&mut self) {
         self.compare();
         let age = self.random.random_range(0..30);
         for node in &mut self.nodes {
@@ -213,8 +218,15 @@ impl World {
                 self.write(key(), Content::Tombstone);
                 self.cleared = self.now;
             }
+            chance => self.disturb(chance, count - 1),
+        }
+    }
+
+    /// Something happens that no client has asked for, if `chance` is 65 to 99.
+    pub fn disturb(&mut self, chance: u32, receiver: usize) {
+        match chance {
             65..84 if !self.sent.is_empty() => {
-                self.nodes[count - 1].receive(self.sent.choose(&mut self.random).unwrap());
+                self.nodes[receiver].receive(self.sent.choose(&mut self.random).unwrap());
             }
             84..90 => self.nodes[self.home].synced = self.nodes[self.home].record.clone(),
             90..96 => self.restart(),

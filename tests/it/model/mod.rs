@@ -8,6 +8,7 @@ mod floors;
 mod home_role;
 mod node;
 mod rules;
+mod streams;
 mod world;
 
 use world::{Op, World};

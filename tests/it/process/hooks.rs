@@ -113,6 +113,24 @@ fn a_policy_holds_however_many_ask_at_a_time() {
 }
 
 #[test]
+fn a_bit_is_posted_as_a_change_of_its_string_and_an_expiry_names_its_field() {
+    let receiver = Receiver::start();
+    let node = hooked(receiver.addr(), "values: true, parallel: 1")
+        .args(super::redis::REDIS)
+        .start_ready();
+    let mut client = super::redis_client::Redis::connect(super::redis::address(&node));
+    for command in ["SETBIT b 1 1", "SETBIT b 999999 1", "HSET h f 1", "HEXPIRE h 9 FIELDS 1 f"] {
+        client.call(command);
+    }
+    wait_for_metric(&node, "deliveries_total", 4);
+    let posts = receiver.posts().into_iter().map(|post| post.json());
+    let seen = posts.map(|it| {
+        ["kind", "key", "member", "value"].map(|name| it[name].as_str().unwrap_or("-")).join(" ")
+    });
+    assert_eq!(seen.collect::<Vec<_>>(), ["add b - @", "add b - -", "add h f 1", "expire h f -"]);
+}
+
+#[test]
 fn a_change_is_posted_once_signed_and_as_the_reference_says() {
     let receiver = Receiver::start();
     let more = "keys: ['user:*'], except_keys: ['*:tmp'], values: true, parallel: 1";

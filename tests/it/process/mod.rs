@@ -11,7 +11,7 @@
 //! [`system_clock`] (clocks that are wrong), [`faults`] (members that die, hang, or lose their disk), [`names`] (shared names, resolvers that hang), [`large_join`], [`large_log`],
 //! [`forgetting`], [`compaction`], [`backup`], [`bench`], [`full_disk`], [`full_disks`], [`lost_disk`], [`slow_disk`], [`full_memory`], [`overload`], [`crowds`] and [`floods`] (connections and frames without end), [`mutated`] (what was right once), [`mutated_commands`], [`content`] (bytes come
 //! back as they were), [`durable_names`] (what a power cut must not take), [`dataset`],
-//! [`expiry`], [`many_keys`] (listings, batches, imports), [`watching`], [`redis`] (its clients), [`one_server`] (what they see of a cluster), [`redis_limits`], [`redis_permissions`], [`scripts`], [`ask`] (`lally get` and the like), [`log_commands`], [`log_import`] and [`log_repair`] (`lally log ...`, recovering from peers),
+//! [`expiry`], [`many_keys`] (listings, batches, imports), [`watching`], [`redis`] (its clients), [`one_server`] (what they see of a cluster), [`redis_limits`], [`redis_permissions`], [`redis_events`], [`redis_tools`], [`scripts`], [`ask`] (`lally get` and the like), [`log_commands`], [`log_import`] and [`log_repair`] (`lally log ...`, recovering from peers),
 //! [`hooks`] (rules, and webhooks), [`log_refusals`] (logs that no node starts on),
 //! [`service_manager`] (what systemd is told), [`traces`] (what a collector is), [`prometheus`] (what it makes of the metrics), [`packaging`] and [`debian`] (containers, services), [`readme`] (what it tells people to type), [`help`] (the examples of `--help`), [`documents`] (every block of every document) and [`campaigns`] (those that take hours).
 //!
@@ -47,6 +47,7 @@ mod frames;
 mod full_disk;
 mod full_disks;
 mod full_memory;
+mod functions;
 mod generated;
 mod help;
 mod hooks;
@@ -77,9 +78,12 @@ mod readme;
 mod receiver;
 pub(super) mod redis;
 pub(super) mod redis_client;
+mod redis_events;
 mod redis_limits;
 pub(super) mod redis_load;
 mod redis_permissions;
+mod redis_tools;
+mod redis_types;
 mod reload;
 pub(super) mod ring;
 mod scripts;
@@ -89,6 +93,7 @@ mod sessions;
 mod settings;
 mod shape;
 mod slow_disk;
+mod streams;
 pub(super) mod system_clock;
 mod terminal;
 mod traces;

@@ -81,7 +81,7 @@ fn connect_readonly(node: &Node) -> Redis {
 }
 
 /// Three nodes, of which the first is the home node.
-fn three(args: &[&str]) -> Vec<Node> {
+pub fn three(args: &[&str]) -> Vec<Node> {
     let nodes = ring::start(3, &[&REDIS, args].concat());
     assert_eq!(wait_home(&nodes).0, 0);
     nodes
@@ -299,7 +299,7 @@ fn block(client: &mut Redis, command: &str, node: &Node) -> i64 {
     let mut other = connect(node);
     eventually("the client is blocked", PATIENCE, || {
         let line = format!("{:?}", other.call(&format!("CLIENT LIST ID {id}")));
-        is(line.contains(" flags=b "), &line)
+        is(line.contains("b db="), &line)
     });
     // This follows its place in line to the home node.
     assert_eq!(other.call("SET probe 1"), ok());

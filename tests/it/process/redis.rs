@@ -89,6 +89,36 @@ fn one_of_a_hundred_clients_gets_a_lock() {
 }
 
 #[test]
+fn set_ifeq_replaces_only_the_expected_value() {
+    let node = start();
+    let mut client = connect(&node);
+    for (command, reply) in [
+        ("SET k a IFEQ a", None),
+        ("SET k a NX", Some("OK")),
+        ("SET k b IFEQ other", None),
+        ("SET k b IFEQ other GET", Some("a")),
+        ("SET k c IFEQ a EX 100", Some("OK")),
+        ("SET k d GET IFEQ c", Some("c")),
+        ("GETDEL k", Some("d")),
+    ] {
+        assert_eq!(client.call(command), reply.map_or(Reply::Nothing, Reply::text), "{command}");
+    }
+    client.call("SET k a IFEQ").refused("ERR syntax");
+    client.call("SET k a IFEQ a XX").refused("ERR syntax");
+    client.call("SADD k a");
+    client.call("SET k a IFEQ a").refused("WRONGTYPE");
+}
+
+#[test]
+fn sort_does_not_copy_a_long_value_without_limit() {
+    let node = start();
+    let mut client = connect(&node);
+    client.call("SETRANGE long 1000000 x");
+    client.call(&format!("RPUSH list{}", " long".repeat(300)));
+    client.call("SORT list BY * ALPHA").refused("ERR BY and GET of SORT read more than");
+}
+
+#[test]
 fn optimistic_transactions_lose_no_update_whichever_nodes_are_used() {
     let nodes = ring::start(3, &REDIS);
     let clients: Vec<_> = nodes.iter().cycle().take(6).collect();
@@ -401,7 +431,7 @@ fn what_is_too_long_or_wrong_is_refused_and_harms_nobody() {
     client.call("SET k 1");
     client.call(&format!("SET k {}", "x".repeat(1_001))).refused("ERR ");
     client.call(&format!("APPEND k {}", "x".repeat(1_000))).refused("ERR ");
-    client.call("XADD stream * a 1").refused("ERR 'xadd' is not supported: streams");
+    client.call("SWAPDB 0 1").refused("ERR 'swapdb' is not supported: databases");
     let keys: Vec<_> = (0..10_000).map(|number| number.to_string()).collect();
     assert_eq!(client.call(&format!("WATCH {}", keys.join(" "))), Reply::text("OK"));
     assert_eq!(client.call("WATCH 7"), Reply::text("OK"));

@@ -44,6 +44,15 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("hset K f 1", "r", "hscan K 0,hrandfield K"),
     ("hset K f 1", "w", "hset K g 2,hmset K g 2,hsetnx K g 2,hdel K f"),
     ("hset K f 1", "rw", "hincrby K f 0,hincrbyfloat K f 1"),
+    ("hset K f 1", "r", "httl K fields 1 f,hpttl K fields 1 f"),
+    ("hset K f 1", "r", "hexpiretime K fields 1 f,hpexpiretime K fields 1 f"),
+    ("hset K f 1", "w", "hexpire K 9 fields 1 f,hpexpire K 9000 fields 1 f,hpersist K fields 1 f"),
+    ("hset K f 1", "w", "hexpireat K 1 fields 1 f,hpexpireat K 1 fields 1 f"),
+    ("setbit K 1 1", "r", "getbit K 1,bitcount K,bitpos K 1,bitfield_ro K get u8 0,bitop not O K"),
+    ("setbit K 1 1", "w", "bitop not K O"),
+    ("setbit K 1 1", "rw", "setbit K 2 1,bitfield K incrby u8 0 1"),
+    ("pfadd K a", "r", "pfcount O K,pfmerge O K"),
+    ("del K", "w", "pfadd K a,pfmerge K O"),
     ("sadd K a", "r", "smembers K,sismember K a,smismember K a,scard K,srandmember K,sscan K 0"),
     ("sadd K a", "r", "sinter O K,sunion O K,sdiff O K,sintercard 2 O K"),
     ("sadd K a", "r", "sinterstore O O K,sunionstore O O K,sdiffstore O O K"),
@@ -67,6 +76,14 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("zadd K 1 a", "w", "zinterstore K 1 O,zdiffstore K 1 O"),
     ("zadd K 1 a", "rw", "zadd K incr 1 a,zincrby K 1 a,zpopmin K,zpopmax K,bzpopmin none K 1"),
     ("zadd K 1 a", "rw", "bzpopmax none K 1,zmpop 2 none K min,bzmpop 1 2 none K min"),
+    ("geoadd K 1 1 a", "r", "geopos K a,geohash K a,geodist K a a,georadius K 1 1 9 m store O"),
+    ("geoadd K 1 1 a", "r", "georadius_ro K 1 1 9 m,georadiusbymember_ro K a 9 m"),
+    ("geoadd K 1 1 a", "r", "geosearch K frommember a bybox 9 9 m"),
+    ("geoadd K 1 1 a", "r", "geosearchstore O K frommember a byradius 9 m"),
+    ("geoadd K 1 1 a", "w", "geoadd K 2 2 a,georadiusbymember O a 9 m storedist K"),
+    ("set K 1", "r", "lcs O K,set K 2 ifeq 3"),
+    ("rpush K 1", "r", "sort K store O,sort_ro K"),
+    ("rpush K 1", "w", "sort O store K"),
     ("rpush K a", "r", "llen K,lrange K 0 1,lindex K 0,lpos K a"),
     (
         "rpush K a",
@@ -74,15 +91,32 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
         "lpush K b,rpush K b,lpushx K b,rpushx K b,lset K 0 b,ltrim K 1 0,lrem K 0 a",
     ),
     ("rpush K a", "w", "linsert K before a b,lmove O K left left,brpoplpush O K 1"),
+    (
+        GROUP,
+        "r",
+        "xlen K,xrange K - +,xrevrange K + -,xread streams O K 0 0,xpending K g,xinfo stream K",
+    ),
+    (GROUP, "w", "xadd K * a b,xtrim K maxlen 0,xdel K 1,xsetid K 9,xgroup destroy K g,xack K g 1"),
+    (
+        GROUP,
+        "rw",
+        "xreadgroup group g streams streams O K > >,xclaim K g d 0 1,xautoclaim K g d 0 0",
+    ),
     ("rpush K a", "rw", "lpop K,rpop K,lmove K O left left,rpoplpush K O,lmpop 2 none K left"),
     ("rpush K a", "rw", "blpop none K 1,brpop none K 1,blmove K O left left 1,brpoplpush K O 1"),
     ("rpush K a", "rw", "blmpop 1 2 none K left"),
 ];
 
+/// Creates a stream with an entry that is pending.
+const GROUP: &str = "eval redis.call('xadd','K',1,'a','b');redis.call('xgroup','create','K','g',0);\
+    redis.call('xreadgroup','group','g','c','streams','K','>') 0";
+
 /// These only wrap other commands, show at most the names of keys, or have a test of their own.
-const WITHOUT_EXAMPLES: &str = "multi exec discard unwatch eval evalsha eval_ro evalsha_ro script keys scan randomkey dbsize \
+const WITHOUT_EXAMPLES: &str = "function fcall fcall_ro \
+    multi exec discard unwatch eval evalsha eval_ro evalsha_ro script keys scan randomkey dbsize \
     flushdb flushall wait publish subscribe psubscribe unsubscribe punsubscribe pubsub auth hello ping echo select quit reset \
-    client command info config time cluster slowlog latency role lastsave module acl readonly readwrite";
+    client command info config time cluster slowlog latency role lastsave module acl readonly readwrite \
+    spublish ssubscribe sunsubscribe monitor";
 
 /// Two nodes with different rules. Node `n` refuses to read `secret{n}:*` and to change `frozen{n}:*`. One is the home node.
 fn with_different_policies() -> Vec<Node> {
@@ -150,7 +184,8 @@ fn every_command_obeys_the_policy_of_the_node_that_was_called_however_it_is_wrap
         }
     }
     let Reply::List(all) = clients[0].call("command list") else { panic!("no list") };
-    let missing = all.iter().filter(|name| !tested.iter().any(|it| Reply::text(it) == **name));
+    let commands = all.iter().filter(|it| !matches!(it, Reply::Text(name) if name.contains('|')));
+    let missing = commands.filter(|name| !tested.iter().any(|it| Reply::text(it) == **name));
     assert_eq!(missing.collect::<Vec<_>>(), Vec::<&Reply>::new());
 }
 
@@ -260,6 +295,20 @@ fn a_prefix_covers_channels_patterns_and_all_databases_and_nothing_of_the_node()
     assert_eq!(client.call("pubsub channels"), Reply::List(Vec::new()));
     client.call("psubscribe app:*");
     assert_eq!(logged_in(&node, &app).call("publish app:news x"), Reply::Number(1));
+}
+
+#[test]
+fn the_patterns_of_sort_read_only_what_the_token_and_the_policy_allow() {
+    let setup = Setup::new().yaml("policy: [{refuse: get, keys: 'app:secret:*'}]");
+    let app = token(&setup, "shop", "write", &["--prefix", "app:"]);
+    let node = setup.args(REDIS).args(TOKENS).start();
+    let mut client = logged_in(&node, &app);
+    client.call("rpush app:list 1");
+    client.call("set app:1 open");
+    assert_eq!(client.call("sort app:list get app:*"), Reply::List(vec![Reply::text("open")]));
+    for options in ["by other:*", "get *", "by app:secret:*", "get app:secret:*->f store app:1"] {
+        client.call(&format!("sort app:list {options}")).refused("NOPERM");
+    }
 }
 
 #[test]

@@ -80,7 +80,8 @@ fn the_parser_gets_only_text_of_a_limited_length_and_a_name_that_stays_alive() {
 
 #[test]
 fn no_stack_overflows() {
-    let parameters = (0..100).map(|number| format!("p{number}")).collect::<Vec<_>>().join(",");
+    // With many more, the stack reaches the limit of the memory first.
+    let parameters = (0..50).map(|number| format!("p{number}")).collect::<Vec<_>>().join(",");
     check(&[
         (
             &format!("local function f({parameters}, ...) f(...) return p0 end f()"),
@@ -154,6 +155,8 @@ fn a_script_reaches_nothing_outside_and_leaves_nothing_for_the_next() {
         ("getmetatable('').__index = {}", "!attempt to index"),
         ("setmetatable('', {})", "!table expected"),
         ("setmetatable(cjson.null, {})", "!table expected"),
+        ("return tostring(select('#', pcall(unpack, {}, 1, 50))), unpack({}, 1, 50)", "51"),
+        ("return select(2, pcall(error, 'as it is'))", "as it is"),
         ("return type(select(2, pcall(cjson.decode, '{')))", "string"),
         ("setmetatable({}, {__gc = function() redis.call('set', 'k', 1) end}) return 'a'", "a"),
         ("collectgarbage() return tostring(redis.call('exists', 'k'))", "0"),
@@ -218,7 +221,7 @@ fn garbage_and_scripts_that_are_kept_do_not_fill_the_memory() {
 #[test]
 fn a_script_is_told_which_command_is_refused_and_why() {
     check(&[
-        ("redis.call('xadd', 's', '*', 'a', 1)", "!'xadd' is not supported: streams"),
+        ("redis.call('swapdb', 0, 1)", "!'swapdb' is not supported: databases"),
         (
             "redis.call('watch', 'k')",
             "!not allowed from script: 'watch': a script is a transaction",

@@ -116,6 +116,18 @@ fn whoever_watches_hears_of_writes_through_any_node_of_removals_and_of_expiry() 
 }
 
 #[test]
+fn a_watcher_gets_a_bitmap_as_a_value_and_hears_of_a_field_that_expires() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let (watching, mut client) = (Watching::start(&node, &[]), Redis::connect(address(&node)));
+    client.call("SETBIT bits 1 1");
+    client.call("HSET h a 1 b 2");
+    watching.wait_until_known(&[("bits", "@"), ("h/a", "1"), ("h/b", "2")]);
+    client.call("SETBIT bits 7 1");
+    client.call("HPEXPIRE h 200 FIELDS 1 a");
+    watching.wait_until_known(&[("bits", "A"), ("h/b", "2")]);
+}
+
+#[test]
 fn whoever_watches_a_map_forgets_the_members_that_it_had_before_a_removal_or_an_expiry() {
     let node = Setup::new().args(REDIS).start_ready();
     let (watching, mut client) = (Watching::start(&node, &[]), Redis::connect(address(&node)));

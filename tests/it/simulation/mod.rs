@@ -9,6 +9,7 @@ mod collections;
 mod disk;
 mod fabricated;
 mod faults;
+mod groups;
 mod history;
 mod hung_disks;
 mod linearizability;

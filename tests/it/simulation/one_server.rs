@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join_all, join4};
 use lally::domain::{Content, InternalKey, QuorumSpec};
 use tokio::time::{Instant, sleep};
 
 use super::churn::Churn;
 use super::cluster::{Cluster, Memory};
+use super::groups::Deliveries;
 use super::network::Noise;
 use super::redis_checks::{History, Promises};
 use super::redis_clients::{Client, Connection};
@@ -30,13 +31,14 @@ const FAULTY_WITH_ABSENCE: Duration = Duration::from_secs(55);
 const FOUND_WITHIN: Duration = Duration::from_secs(6);
 
 /// What a run counts, so that a campaign shows what it has covered.
-const COUNTED: [&str; 6] = [
+const COUNTED: [&str; 7] = [
     "requests that were answered",
     "writes of floors",
     "flush marks",
     "evicted keys",
     "writes that waited for memory, at nodes that ran until the end",
     "members that were given up",
+    "entries of a stream that were delivered",
 ];
 
 /// What goes wrong in a run.
@@ -204,11 +206,15 @@ async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
         settle(&cluster, SETTLED_WITHIN).await.map_err(failed)?;
     }
 
+    let deliveries =
+        Deliveries::create(&mut Client::new(&cluster, &history, 0)).await.map_err(failed)?;
     let began = Instant::now();
     let end = began + if memory == Memory::Short { FAULTY_WITH_ABSENCE } else { FAULTY };
     let clients = join_all((0..7).map(|number| Client::new(&cluster, &history, number).run(end)));
     let churning =
         join_all((1..5).map(|it| churn.run(Client::new(&cluster, &history, 0), it, end)));
+    let consuming =
+        join_all((0..2).map(|it| deliveries.run(Client::new(&cluster, &history, 0), it, end)));
     let faults = async {
         sleep(Duration::from_secs(1)).await;
         while Instant::now() < began + FAULTY {
@@ -220,7 +226,7 @@ async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
         }
         given_up
     };
-    let (_, _, given_up) = join3(clients, churning, faults).await;
+    let (.., given_up) = join4(clients, churning, consuming, faults).await;
     cluster.heal().await;
     sleep(Duration::from_secs(3)).await;
     settle(&cluster, SETTLED_WITHIN).await.map_err(failed)?;
@@ -233,6 +239,10 @@ async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
     wrong.extend(history.check(weather.promises(quorum)));
     let quarantined = cluster.world.all_quarantined().into_iter().map(|(key, _)| key).collect();
     wrong.extend(churn.check(weather.promises(quorum), settled, given_up, &quarantined));
+    let has_rejoined = given_up || quarantined.iter().any(|key| key.as_bytes() == b"events");
+    let mut client = Client::new(&cluster, &history, 0);
+    let delivered = deliveries.check(&mut client, weather.promises(quorum), has_rejoined).await;
+    wrong.extend(delivered.clone().err());
     let stats: Vec<_> = cluster.running().iter().map(|node| node.client.stats()).collect();
     wrong.extend(flush_all(&cluster).await.err());
     if !wrong.is_empty() {
@@ -250,6 +260,7 @@ async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
         stats[0].evicted,
         stats.iter().map(|it| it.delayed_writes).sum(),
         given_up.into(),
+        delivered.unwrap(),
     ])
 }
 

@@ -121,7 +121,12 @@ impl HttpApi {
             self.metrics.record_slow(call.kind.into());
             let trace_id = identity.trace_id();
             let ids = (identity.id(), trace_id.as_deref());
-            self.metrics.slow_log.note((call.kind.into(), outcome), (started, took), ids, &found);
+            self.metrics.slow_log.note(
+                (ClientCall::from(call.kind).as_str(), outcome),
+                (started, took),
+                ids,
+                &found,
+            );
         }
         tracing::debug!(
             call = ClientCall::from(call.kind).as_str(),

@@ -79,10 +79,15 @@ pub(super) fn schemas() -> Value {
         })
     };
     let stored_value = json!({
-        "description": "In the form in which it was written. Redis clients write scores and elements of lists.",
+        "description": "In the form in which it was written. Redis clients write scores, elements of lists, and streams.",
         "oneOf": [
             text, other_bytes(base64), { "type": "null" },
             only("score", "The score of a member of a sorted set.", text.clone()),
+            only("entry", "An entry of a stream. Names and values alternate in its fields.", json!({
+                "type": "object", "required": ["id", "fields", "run", "previous"], "additionalProperties": false,
+                "properties": { "id": text, "fields": { "type": "array", "items": element }, "run": text, "previous": text },
+            })),
+            only("stream", "Another member of a stream, such as a consumer group, in base64.", text.clone()),
             only("element", "An element of a list.", element),
         ],
     });
@@ -111,7 +116,7 @@ pub(super) fn schemas() -> Value {
     let quorum_met = answer(json!({ "required": count, "achieved": count }));
     let expires = json!({
         "type": "string", "format": "date-time",
-        "description": "When the key expires. Absent if it never does.",
+        "description": "When the key or the field expires. Absent if it never does.",
     });
     let copies = answer(json!({
             "status": success, "key": stored_key,
@@ -152,7 +157,7 @@ pub(super) fn schemas() -> Value {
             "limit": { "type": "integer", "minimum": 1, "maximum": MAX_PAGE_KEYS, "default": 1_000 },
             "quorum": quorum, "timeout_ms": timeout })),
         "ExpireRequest": request(&["key", "ttl_ms"], json!({
-            "key": key, "ttl_ms": ttl_or_null, "if": condition, "quorum": quorum,
+            "key": key, "member": member, "ttl_ms": ttl_or_null, "if": condition, "quorum": quorum,
             "timeout_ms": timeout })),
         "BatchRequest": request(&["operations"], json!({
             "operations": {
@@ -186,14 +191,15 @@ pub(super) fn schemas() -> Value {
             "member", stored_key.clone()),
         "Members": with_optional(answer(json!({
             "status": verdict, "key": stored_key,
-            "members": { "type": "array", "items": answer(json!({
-                "member": stored_key, "value": stored_value, "timestamp": time })) },
+            "members": { "type": "array", "items": with_optional(answer(json!({
+                "member": stored_key, "value": stored_value, "timestamp": time })),
+                "expires", expires.clone()) },
             "next": { "oneOf": [stored_key, { "type": "null" }] },
             "quorum": quorum_met, "message": text })), "expires", expires),
-        "Expiry": answer(json!({
+        "Expiry": with_optional(answer(json!({
             "status": verdict, "key": stored_key, "applied": flag, "expires": time,
             "timestamp": time, "quorum": answer(json!({ "required": count, "achieved": count })),
-            "message": text })),
+            "message": text })), "member", stored_key.clone()),
         "Batch": answer(json!({
             "status": { "type": "string", "enum": ["success", "partial", "error"] },
             "results": { "type": "array", "items": {
@@ -236,7 +242,7 @@ fn request(required: &[&str], properties: Value) -> Value {
     })
 }
 
-/// Only elements of sets have no value, members do not expire, and there is one condition at most.
+/// Only elements of sets have no value, members get no expiry here, and there is one condition at most.
 fn with_rules(mut schema: Value) -> Value {
     if let Some(schema) = schema.as_object_mut() {
         let any = json!([{ "required": ["value"] }, { "required": ["member"] }]);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
+use crate::domain::data::stream;
 use crate::domain::{InvalidNodeId, Key, NodeId, QuorumSpec, Timestamp, Value};
 use crate::ports::{
     Consistency, ExpiryCondition, InvalidLogLevel, LogLevel, RequestOptions, WriteCondition,
@@ -31,7 +32,7 @@ const OPTIONAL_ADD_FIELDS: &str = r#", optionally "member": string, without "val
 const EXPIRE_FORM: &str =
     r#"{"key": string, "ttl_ms": milliseconds until the key expires, or null for never}"#;
 
-const OPTIONAL_EXPIRE_FIELDS: &str = r#", optionally "if": "no_expiry", "has_expiry", "later" or "sooner", "quorum": a whole number >= 1, "majority" or "all", and "timeout_ms": a whole number from 1 to 10000"#;
+const OPTIONAL_EXPIRE_FIELDS: &str = r#", optionally "member": string, "if": "no_expiry", "has_expiry", "later" or "sooner", "quorum": a whole number >= 1, "majority" or "all", and "timeout_ms": a whole number from 1 to 10000"#;
 
 const OPTIONAL_COPIES_FIELDS: &str =
     r#", optionally "member": string, and "timeout_ms": a whole number from 1 to 10000"#;
@@ -239,12 +240,23 @@ impl KeyValueFields<'_> {
             (Some(JsonValue::Score(_) | JsonValue::Element(_)), None) => {
                 return wrong("scores and elements of lists need a member");
             }
+            (Some(JsonValue::Stream(value)), member)
+                if member
+                    .as_ref()
+                    .is_none_or(|name| !stream::is_member(name.as_bytes(), value)) =>
+            {
+                return wrong(
+                    "no stream has this member and value; use XADD, or a line of lally export",
+                );
+            }
             (Some(value), _) => value.to_value(),
             (None, Some(_)) => Value::nothing(),
             (None, None) => return wrong("missing field `value`"),
         };
         if self.member.is_some() && self.ttl_ms.is_some() {
-            return wrong("a member cannot expire; to let the whole key expire, use /expire");
+            return wrong(
+                "a member cannot be added with ttl_ms; to let a field or the key expire, use /expire",
+            );
         }
         let key = cell(&self.key, self.member.as_ref())?;
         Ok(Write { key, value, options: self.options()?, is_plain: false })
@@ -270,6 +282,8 @@ impl KeyValueFields<'_> {
 pub(super) struct ExpireFields<'a> {
     #[serde(borrow)]
     key: JsonBytes<'a>,
+    #[serde(borrow, default, deserialize_with = "not_null")]
+    member: Option<JsonBytes<'a>>,
     #[serde(deserialize_with = "ttl_ms_or_null")]
     ttl_ms: Option<Duration>,
     #[serde(default, rename = "if")]
@@ -283,7 +297,7 @@ pub(super) struct ExpireFields<'a> {
 impl ExpireFields<'_> {
     pub(super) fn request(&self) -> Result<Expire, ApiError> {
         let options = options(self.quorum, self.timeout_ms);
-        let (key, condition) = (key(&self.key)?, self.condition.into());
+        let (key, condition) = (cell(&self.key, self.member.as_ref())?, self.condition.into());
         Ok(Expire { key, ttl: self.ttl_ms, condition, options })
     }
 }

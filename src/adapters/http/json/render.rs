@@ -98,7 +98,10 @@ fn push_value(out: &mut Vec<u8>, value: Option<&Value>) {
     match value.map(|value| (value, value.kind())) {
         Some((value, ValueKind::Text)) => push_text(out, value.as_bytes()),
         None | Some((_, ValueKind::Nothing)) => out.extend_from_slice(b"null"),
-        Some((value, ValueKind::Score | ValueKind::Element)) => {
+        Some((
+            value,
+            ValueKind::Score | ValueKind::Element | ValueKind::StreamEntry | ValueKind::StreamState,
+        )) => {
             // This cannot fail: memory accepts every write.
             serde_json::to_writer(out, &JsonValue::of(value)).ok();
         }
@@ -201,6 +204,10 @@ pub(crate) fn members(key: &Key, page: &MemberPage) -> Response<ResponseBody> {
         push_value(out, Some(&found.value));
         out.extend_from_slice(br#","timestamp":"#);
         push_timestamp(out, found.timestamp);
+        if let Some(expires) = found.expires {
+            out.extend_from_slice(br#","expires":"#);
+            push_timestamp(out, expires);
+        }
         out.push(b'}');
     });
     out.extend_from_slice(br#"],"next":"#);

@@ -74,6 +74,7 @@ impl Collector for Scrape {
         self.encode_requests(&mut encoder)?;
         self.encode_latencies(&mut encoder)?;
         self.encode_slow(&mut encoder)?;
+        self.encode_commands(&mut encoder)?;
         let cluster = self.api.cluster();
         Self::encode_home(&cluster, &mut encoder)?;
         let members = cluster.members;
@@ -137,6 +138,38 @@ impl Scrape {
                     &metrics.slow.load(Ordering::Relaxed),
                     None,
                 )?;
+        }
+        Ok(())
+    }
+
+    fn encode_commands(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        type Count = fn([u64; 4]) -> u64;
+        let used = self.metrics.commands.get().map(|it| it.used()).unwrap_or_default();
+        let counters: [(_, _, Count); 2] = [
+            ("redis_commands", "Redis commands by name", |[calls, _, rejected, _]| {
+                calls + rejected
+            }),
+            (
+                "redis_command_errors",
+                "Redis commands that got an error",
+                |[.., rejected, failed]| rejected + failed,
+            ),
+        ];
+        for (name, help, count) in counters {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            for (command, counts) in &used {
+                family
+                    .encode_family(&[("command", *command)])?
+                    .encode_counter::<NoLabelSet, _, u64>(&count(*counts), None)?;
+            }
+        }
+        let (name, help) = ("redis_command_seconds", "Time that Redis commands took");
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (command, [_, nanos, ..]) in used {
+            let seconds = Duration::from_nanos(nanos).as_secs_f64();
+            family
+                .encode_family(&[("command", command)])?
+                .encode_counter::<NoLabelSet, _, u64>(&seconds, None)?;
         }
         Ok(())
     }
@@ -434,6 +467,7 @@ fn present(members: &[MemberStatus]) -> impl Iterator<Item = &MemberStatus> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapters::clients::command_stats::CommandStats;
     use crate::domain::StoreStats;
     use crate::domain::{Digest, Member, MemoryLimit, NodeId, Phase};
     use crate::ports::{ClusterStatus, DeliveryStats, MockClientApi, NodeStatus, PeerStats};
@@ -492,6 +526,9 @@ mod tests {
         let metrics = Arc::new(Metrics::default());
         let refused = Outcome::Refused(crate::adapters::clients::errors::Code::NotFound);
         metrics.record(ClientCall::Other, refused, Duration::ZERO);
+        let commands = CommandStats::new(["get"].into_iter());
+        commands.of("get", None).unwrap().record(Duration::ZERO, None, true);
+        metrics.commands.set(Arc::new(commands)).unwrap();
         Exporter::new(metrics, Arc::new(telling())).render()
     }
 

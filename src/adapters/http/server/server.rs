@@ -394,9 +394,10 @@ mod tests {
             Ok(0)
         }
 
-        async fn set_eviction(
+        async fn set_setting(
             &self,
-            _: Option<crate::domain::Eviction>,
+            _: crate::domain::InternalKey,
+            _: Option<String>,
         ) -> Result<(), crate::ports::ClientError> {
             Ok(())
         }

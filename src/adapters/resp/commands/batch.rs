@@ -22,6 +22,7 @@ use crate::ports::{Program, Transaction};
 use super::command::{Command, Flags};
 use super::context::Context;
 use super::databases;
+use super::report::{Report, Reporter, Tracks};
 use super::watched::{Watched, WatchedKeys};
 
 /// The first byte, so that another form can be told apart.
@@ -49,6 +50,7 @@ pub(crate) struct Caller {
     pub(crate) is_resp3: bool,
     /// Whether the client has waited for the keys, and tries again.
     pub(crate) is_waiting: bool,
+    pub(crate) tracks: Tracks,
     pub(crate) access: Access,
 }
 
@@ -110,7 +112,7 @@ impl Batch {
         Some((command, self.arguments_of(&range).map(|text| self.buffer.slice_ref(text)).collect()))
     }
 
-    fn arguments_of(&self, range: &Range<usize>) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn arguments_of(&self, range: &Range<usize>) -> impl Iterator<Item = &[u8]> {
         let places = self.arguments.get(range.clone()).unwrap_or_default();
         places.iter().map(|place| self.buffer.get(place.clone()).unwrap_or_default())
     }
@@ -130,19 +132,24 @@ impl Batch {
         self.commands.iter().any(|(command, _)| command.has(Flags::READS))
     }
 
-    /// Appends the replies in an answer to `out`. Returns the rest of the answer: the outcomes, one byte for each command. That
+    /// Appends the replies in an answer to `out`. Returns the rest of the answer: the report, and the outcomes, one byte for each command. That
     /// is 0 for success, or one more than the number of the error in the metrics, or [`LATER`].
     ///
     /// Returns `None` if another node has written long replies, and the room for them was used up meanwhile.
-    pub(crate) fn take_replies(&self, mut answer: Bytes, out: &mut Reply) -> Option<Vec<u8>> {
+    pub(crate) fn take_replies(
+        &self,
+        mut answer: Bytes,
+        out: &mut Reply,
+    ) -> Option<(Report, Vec<u8>)> {
         let outcomes = answer.split_off(answer.len().saturating_sub(self.commands.len())).to_vec();
+        let report = Report::split_off(&mut answer)?;
         let reserved = self.reserved.lock().take();
         if reserved.is_none() && answer.len() > UNCOUNTED_BYTES && !out.reserve(answer.len()) {
             out.refused = None;
             return None;
         }
         out.append(answer);
-        Some(outcomes)
+        Some((report, outcomes))
     }
 }
 
@@ -154,6 +161,7 @@ impl Program for Batch {
         if let Some(watched) = &self.watched {
             if watched.iter().any(|(key, seen)| seen.has_changed(data, key)) {
                 reply.null_array();
+                Report::default().encode(&mut reply.bytes);
                 reply.bytes.resize(reply.bytes.len() + self.commands.len(), 0);
                 return reply.bytes;
             }
@@ -166,6 +174,7 @@ impl Program for Batch {
             db: self.caller.db,
             access: &self.caller.access,
             server: &self.server,
+            reporter: Reporter::new(self.caller.tracks),
             is_waiting: self.caller.is_waiting,
             may_wait: false,
             scripts_end: None,
@@ -195,11 +204,20 @@ impl Program for Batch {
             arguments.clear();
             arguments.extend(self.arguments_of(range));
             let begun = context.reply.bytes.len();
+            if command.is_deferred() {
+                context.reporter.report.deferred.insert(outcomes.len(), begun);
+                outcomes.push(0);
+                continue;
+            }
             let outcome = context.execute(command, &arguments);
+            if let Some(error) = context.error_at(begun) {
+                context.reporter.report.errors.insert(outcomes.len(), error);
+            }
             // A command without room for its reply had no effect.
             match outcome {
                 Err(error) if context.lacked_room && self.watched.is_some() => {
                     is_kept = false;
+                    context.reporter.report.deferred.clear();
                     context.reply.truncate(0);
                     context.reply.error(&error);
                     outcomes = vec![outcome_of(&error); self.commands.len()];
@@ -230,6 +248,7 @@ impl Program for Batch {
         }
         let (mut reply, reservation) = context.reply.into_parts();
         *self.reserved.lock() = Some(reservation);
+        context.reporter.report.encode(&mut reply);
         reply.append(&mut outcomes);
         reply
     }
@@ -260,7 +279,7 @@ impl Program for Batch {
     }
 
     fn encode(&self) -> Bytes {
-        let Caller { db, is_resp3, is_waiting, access } = &self.caller;
+        let Caller { db, is_resp3, is_waiting, tracks, access } = &self.caller;
         let mut out = Vec::with_capacity(64 + self.buffer.len().min(1 << 16));
         out.put_u8(FORM);
         let text = |out: &mut Vec<u8>, text: &[u8]| {
@@ -268,7 +287,8 @@ impl Program for Batch {
             out.put_slice(text);
         };
         out.put_u32(*db);
-        out.put_u8(u8::from(*is_resp3) | u8::from(*is_waiting) << 1);
+        let tracks = u8::from(tracks.reads) << 2 | u8::from(tracks.writes) << 3;
+        out.put_u8(u8::from(*is_resp3) | u8::from(*is_waiting) << 1 | tracks);
         out.put_u8(access.role() as u8);
         for texts in [access.prefixes(), access.denied()] {
             out.put_u32(u32::try_from(texts.len()).unwrap_or(u32::MAX));
@@ -313,6 +333,7 @@ pub(crate) fn decode(server: &Arc<Shared>, bytes: &Bytes) -> Option<Batch> {
     let db = rest.try_get_u32().ok().filter(|db| *db < databases::DATABASES)?;
     let flags = rest.try_get_u8().ok()?;
     let (is_resp3, is_waiting) = (flags & 1 != 0, flags & 2 != 0);
+    let tracks = Tracks { reads: flags & 4 != 0, writes: flags & 8 != 0 };
     let role = rest.try_get_u8().ok()?;
     let role = Role::ALL.into_iter().find(|known| *known as u8 == role)?;
     let (mut prefixes, mut denied) = (Vec::new(), Vec::new());
@@ -327,8 +348,11 @@ pub(crate) fn decode(server: &Arc<Shared>, bytes: &Bytes) -> Option<Batch> {
         Access::to_prefixes(role, prefixes).ok()?
     };
     let access = access.denying(&denied);
-    let mut batch =
-        Batch::new(Arc::clone(server), Caller { db, is_resp3, is_waiting, access }, bytes.clone());
+    let mut batch = Batch::new(
+        Arc::clone(server),
+        Caller { db, is_resp3, is_waiting, tracks, access },
+        bytes.clone(),
+    );
     batch.max_reply_bytes = usize::try_from(rest.try_get_u32().ok()?).ok()?;
     let watched = rest.try_get_u32().ok()?;
     if watched > 0 {
@@ -369,7 +393,13 @@ mod tests {
     fn batch() -> Batch {
         let access = Access::to_prefixes(Role::Write, vec!["a".into()]).unwrap();
         let access = access.denying(&["flushall".into()]);
-        let caller = Caller { db: 3, is_resp3: true, is_waiting: true, access };
+        let caller = Caller {
+            db: 3,
+            is_resp3: true,
+            is_waiting: true,
+            tracks: Tracks { reads: true, writes: false },
+            access,
+        };
         let mut batch = Batch::new(Arc::default(), caller, "seta1get".into());
         batch.push(Command::find(b"set").unwrap(), vec![0..3, 3..4, 4..5]);
         batch.push(Command::find(b"get").unwrap(), vec![5..8, 3..4]);

@@ -11,6 +11,7 @@ use crate::domain::OpKind;
 
 use super::context::{Context, Done};
 use super::refused::REFUSED_COMMANDS;
+use super::streams::reads::Read;
 use super::table::COMMANDS;
 
 /// Properties of commands. Redis has the same, with other names.
@@ -60,8 +61,11 @@ impl Flags {
     ];
 }
 
+/// Finds the key that an option names, with the parser of the command itself. The number of arguments may be wrong.
+type FindKey = for<'a> fn(&[&'a [u8]]) -> Option<&'a [u8]>;
+
 /// Where the keys are among the arguments, counted from the name of the command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Keys {
     /// The first one; 0 if there is none.
     pub(crate) first: usize,
@@ -70,23 +74,35 @@ pub(crate) struct Keys {
     pub(crate) step: usize,
     /// The place of an argument that says how many keys follow it; 0 if there is none.
     pub(crate) counted_at: usize,
+    /// For an option such as `STORE`.
+    pub(crate) destination: Option<FindKey>,
 }
 
 impl Keys {
-    pub(crate) const NONE: Self = Self { first: 0, last: 0, step: 1, counted_at: 0 };
+    pub(crate) const NONE: Self =
+        Self { first: 0, last: 0, step: 1, counted_at: 0, destination: None };
     pub(crate) const ONE: Self = Self::range(1, 1, 1);
     pub(crate) const ALL: Self = Self::range(1, -1, 1);
+    /// They follow the word `STREAMS`.
+    pub(crate) const STREAMS: Self = Self::range(0, 0, 0);
 
     pub(crate) const fn range(first: usize, last: isize, step: usize) -> Self {
-        Self { first, last, step, counted_at: 0 }
+        Self { first, last, step, ..Self::NONE }
     }
 
     pub(crate) const fn counted(at: usize) -> Self {
         Self { counted_at: at, ..Self::NONE }
     }
 
+    pub(crate) const fn with_destination(find: FindKey) -> Self {
+        Self { destination: Some(find), ..Self::ONE }
+    }
+
     /// The keys among these arguments.
     pub(crate) fn of<'a>(&self, arguments: &[&'a [u8]]) -> Vec<&'a [u8]> {
+        if self.step == 0 {
+            return Read::parse(arguments).map(|read| read.keys.to_vec()).unwrap_or_default();
+        }
         let mut keys = Vec::new();
         if self.first > 0 {
             let last = if self.last < 0 {
@@ -103,6 +119,7 @@ impl Keys {
             let behind = arguments.get(self.counted_at + 1..).unwrap_or_default();
             keys.extend(behind.iter().take(count.unwrap_or_default()).copied());
         }
+        keys.extend(self.destination.and_then(|find| find(arguments)));
         keys
     }
 }
@@ -134,6 +151,7 @@ pub(crate) enum SessionCall {
     LastSave,
     Latency,
     Module,
+    Monitor,
     Multi,
     PubSub,
     Quit,
@@ -183,15 +201,21 @@ impl Command {
         self.flags & flag != 0
     }
 
-    /// Whether a transaction may contain it.
+    /// Whether a transaction may contain it. A token must not travel to the home node.
     pub(crate) const fn works_in_transactions(&self) -> bool {
+        use SessionCall::{Auth, Hello, Monitor};
+        !matches!(self.run, Run::Refused(_) | Run::Session(Auth | Hello | Monitor))
+    }
+
+    /// Whether the connection runs it after the commands on the data, if it is in a transaction.
+    pub(crate) const fn is_deferred(&self) -> bool {
         use SessionCall::{Select, Unwatch, Wait};
-        matches!(self.run, Run::Data(_) | Run::Session(Select | Unwatch | Wait))
+        !matches!(self.run, Run::Data(_) | Run::Session(Select | Unwatch | Wait))
     }
 
     /// Whether a script may call it.
     pub(crate) const fn works_in_scripts(&self) -> bool {
-        self.works_in_transactions() && !self.has(Flags::NO_SCRIPT)
+        !self.is_deferred() && !self.has(Flags::NO_SCRIPT)
     }
 
     /// The keys among these arguments whose content it returns or copies.
@@ -228,10 +252,10 @@ impl Command {
             "del" | "unlink" | "getdel" | "flushdb" | "flushall" => ClientCall::Remove,
             "keys" | "scan" | "randomkey" => ClientCall::Keys,
             "dbsize" => ClientCall::Count,
-            name if name.contains("expire") || name == "persist" => ClientCall::Expire,
+            name if name.contains("expire") || name.ends_with("persist") => ClientCall::Expire,
             name if name.contains("incr") || name.starts_with("decr") => ClientCall::Increment,
             _ if is_write => ClientCall::Add,
-            _ if self.group == "string" => ClientCall::Get,
+            _ if matches!(self.group, "string" | "bitmap" | "hyperloglog") => ClientCall::Get,
             _ if self.has(Flags::READS) => ClientCall::Members,
             _ => ClientCall::Other,
         }
@@ -295,6 +319,9 @@ mod tests {
             ("eval x 9999 a", "a"),
             ("eval x -1 a", ""),
             ("mset", ""),
+            ("sort a by store get store store b", "a b"),
+            ("georadiusbymember a store 1 m store b", "a b"),
+            ("georadius", ""),
             ("ping", ""),
             ("object encoding a", "a"),
         ] {

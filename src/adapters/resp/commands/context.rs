@@ -5,11 +5,13 @@ use std::time::Instant;
 use crate::adapters::resp::protocol::numbers::{parse_float, parse_integer};
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::Shared;
+use crate::domain::data::Hash;
 use crate::domain::{Access, Collection, Key, KeyType, OpKind, Record, Timestamp};
 use crate::ports::Transaction;
 
 use super::command::{Command, Flags, Run};
 use super::permissions::check_access;
+use super::report::Reporter;
 use super::{databases, general};
 
 pub(crate) type Done = Result<(), CommandError>;
@@ -22,6 +24,7 @@ pub(crate) struct Context<'a> {
     pub(crate) db: u32,
     pub(crate) access: &'a Access,
     pub(crate) server: &'a Shared,
+    pub(crate) reporter: Reporter,
     /// Whether the client has waited before, and tries again.
     pub(crate) is_waiting: bool,
     /// Whether the present command waits if it finds nothing. In a transaction or a script, none does.
@@ -38,6 +41,7 @@ impl Context<'_> {
     /// Carries out a command and writes its reply, which may be an error.
     pub(crate) fn execute(&mut self, command: &Command, arguments: &[&[u8]]) -> Done {
         let begun = self.reply.bytes.len();
+        let call = self.begin_command(command, arguments);
         self.lacked_room = false;
         self.counts_reads = command.has(Flags::READS)
             || (command.has(Flags::READS_FIRST) && command.group == "string");
@@ -62,6 +66,7 @@ impl Context<'_> {
             self.reply.truncate(begun);
             self.reply.error(error);
         }
+        self.end_command(command, arguments, call, begun);
         result
     }
 
@@ -100,6 +105,22 @@ impl Context<'_> {
         }
         self.note_read(record.as_ref().filter(|_| value.is_some()));
         Ok(read(&mut self.reply, value.as_deref()))
+    }
+
+    /// The record of a string, if the key exists.
+    pub(crate) fn string(&mut self, key: &Key) -> Result<Option<Record>, CommandError> {
+        let record = if self.has_type(key, KeyType::Value)? { self.data.record(key) } else { None };
+        self.note_read(record.as_ref());
+        Ok(record)
+    }
+
+    /// The fields of a hash. A key that does not exist has none.
+    pub(crate) fn hash(&mut self, key: &Key) -> Result<Hash, CommandError> {
+        let (record, now) = (self.data.record(key), self.data.now());
+        let found = record.as_ref().map(|it| it.hash(now).ok_or(CommandError::WRONG_TYPE));
+        let found = found.transpose()?.unwrap_or_default();
+        self.note_read(record.as_ref().filter(|_| !found.is_empty()));
+        Ok(found)
     }
 
     /// Replies with the value of a string. Returns whether it exists.

@@ -28,7 +28,13 @@ fn cases() -> impl Iterator<Item = (&'static str, &'static str, Option<&'static 
 /// Runs commands as one pipeline. Returns the steps.
 async fn run(node: &TestNode, commands: impl IntoIterator<Item = String>) -> u64 {
     let text = commands.into_iter().collect::<Vec<_>>().join("\n");
-    let caller = Caller { db: 0, is_resp3: false, is_waiting: false, access: Access::EVERYTHING };
+    let caller = Caller {
+        db: 0,
+        is_resp3: false,
+        is_waiting: false,
+        tracks: <_>::default(),
+        access: Access::EVERYTHING,
+    };
     let mut batch = Batch::new(Arc::default(), caller, text.clone().into());
     let place = |word: &str| word.as_ptr().addr() - text.as_ptr().addr();
     for line in text.lines() {
@@ -73,11 +79,21 @@ async fn node(size: usize, removed: usize) -> TestNode {
         &node,
         [
             all("MSET", "key:# v", 0..size),
+            all("BITFIELD bits", "SET u1 %00 1", 1..size + 1),
+            all("PFADD hll", "m:#", 0..size),
+            all("HSET hx", "m:# v", 0..size),
+            all(&format!("HEXPIRE hx 9000 FIELDS {size}"), "m:#", 0..size),
             all("SADD s10", "m:#", 0..10),
             all("ZADD z10", "% m:#", 0..10),
         ],
     )
     .await;
+    let entries = (0..size).flat_map(|it| ["x", "y"].map(|key| format!("XADD {key} 1-{it} f v")));
+    let groups =
+        ["XGROUP CREATE x g 0", "XGROUP CREATE x new 0", "XREADGROUP GROUP g c STREAMS x >"];
+    run(&node, (1..=removed).map(|it| format!("XADD x 0-{it} f v"))).await;
+    run(&node, entries.chain(["XTRIM x MINID 1"].into_iter().chain(groups).map(str::to_owned)))
+        .await;
     if removed > 0 {
         let removals = ["HDEL h", "SREM s", "ZREM z", "ZREM lex"]
             .map(|start| all(start, "m:#", size..size + removed));
@@ -99,7 +115,10 @@ async fn steps(
     count: usize,
     (command, restore): (&str, Option<&str>),
 ) -> u64 {
-    let pipeline = |form| (0..count).map(move |place| filled(form, (size / 2 + place * 7) % size));
+    let pipeline = |form: &str| {
+        let form = form.replace("{N}", &size.to_string());
+        (0..count).map(move |place| filled(&form, (size / 2 + place * 7) % size))
+    };
     let steps = run(node, pipeline(command)).await;
     if let Some(restore) = restore {
         run(node, pipeline(restore)).await;
@@ -114,7 +133,7 @@ fn every_command_on_data_has_a_case() {
     for command in COMMANDS
         .iter()
         .filter(is_on_data)
-        .filter(|it| !["ping", "echo", "time", "publish"].contains(&it.name))
+        .filter(|it| !["ping", "echo", "time", "publish", "spublish"].contains(&it.name))
     {
         let has_case = cases()
             .any(|(_, case, _)| case.split(' ').next().unwrap().eq_ignore_ascii_case(command.name));

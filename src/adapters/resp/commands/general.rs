@@ -1,11 +1,13 @@
 //! Commands without data of their own, which transactions and scripts may call, too.
 
+use bytes::Bytes;
+
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::adapters::resp::server::messages::check_name;
-use crate::adapters::resp::server::shared::{PUBLISH, encode_texts};
+use crate::adapters::resp::server::messages::{Kind, check_name};
+use crate::adapters::resp::server::shared::{PUBLISH, SPUBLISH, encode_texts};
 
 use super::command::SessionCall;
-use super::context::{Context, Done};
+use super::context::{Context, Done, is};
 use super::keys::database;
 
 pub(crate) fn ping(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -55,10 +57,15 @@ fn select(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     Ok(())
 }
 
-/// The message leaves after the writes before it.
+/// `PUBLISH` and `SPUBLISH`. The message leaves after the writes before it.
 pub(crate) fn publish(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     check_name(a[1])?;
-    c.reply.integer((c.server.subscribers.count(a[1]) + c.server.census.count(a[1])).cast_signed());
-    c.data.publish(encode_texts(&[PUBLISH, a[1], a[2]]));
+    let (kind, first) =
+        if is(a[0], "spublish") { (Kind::Shard, SPUBLISH) } else { (Kind::Channel, PUBLISH) };
+    let topic = (kind, Bytes::copy_from_slice(a[1]));
+    c.reply.integer(
+        (c.server.subscribers.count(&topic) + c.server.census.count(&topic)).cast_signed(),
+    );
+    c.data.publish(encode_texts(&[first, a[1], a[2]]));
     Ok(())
 }

@@ -6,6 +6,7 @@ use crate::domain::{Key, KeyType};
 use crate::ports::{ClientError, Refusal};
 
 use super::context::{Context, Done, float, integer, is};
+use super::events::Class;
 use super::members;
 use super::strings::add_float_text;
 
@@ -37,6 +38,9 @@ pub(crate) fn hset(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             c.data.set(&field, string::value(pair[1], None))?;
         }
     }
+    if new > 0 || !if_absent {
+        c.notify(Class::Hash, "hset", &key);
+    }
     if returns_ok {
         c.reply.ok();
     } else {
@@ -46,8 +50,8 @@ pub(crate) fn hset(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 }
 
 pub(crate) fn hget(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let fields = c.collection(&c.key(a[1])?, KeyType::Map)?;
-    let value = fields.get(a[2]).map(|field| field.value());
+    let fields = c.hash(&c.key(a[1])?)?;
+    let value = fields.get(a[2]);
     if is(a[0], "hget") {
         c.reply.optional(value);
     } else if is(a[0], "hexists") {
@@ -59,10 +63,10 @@ pub(crate) fn hget(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 }
 
 pub(crate) fn hmget(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let fields = c.collection(&c.key(a[1])?, KeyType::Map)?;
+    let fields = c.hash(&c.key(a[1])?)?;
     c.reply.array(a.len() - 2);
     for name in &a[2..] {
-        c.reply.optional(fields.get(name).map(|field| field.value()));
+        c.reply.optional(fields.get(name));
     }
     Ok(())
 }
@@ -76,7 +80,7 @@ pub(crate) fn hgetall(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     } else {
         c.reply.array(members.len());
     }
-    for member in members.elements() {
+    for member in members.fields(0..members.len()) {
         if fields {
             c.reply.bulk(member.name());
         }
@@ -88,7 +92,9 @@ pub(crate) fn hgetall(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 }
 
 pub(crate) fn hlen(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    members::len(c, a, KeyType::Map)
+    let len = c.hash(&c.key(a[1])?)?.len();
+    c.reply.count(len);
+    Ok(())
 }
 
 pub(crate) fn hdel(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -105,6 +111,7 @@ pub(crate) fn hincrby(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         }
         other => other.into(),
     })?;
+    c.notify(Class::Hash, "hincrby", &key);
     c.reply.integer(number);
     Ok(())
 }
@@ -123,6 +130,10 @@ pub(crate) fn hincrbyfloat(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         CommandError::new("ERR hash value is not a float"),
     )?;
     c.data.set(&field, string::value(text.as_bytes(), None))?;
+    if let Some(until) = found.and_then(|it| it.expires) {
+        c.data.expire(&field, Some(until));
+    }
+    c.notify(Class::Hash, "hincrbyfloat", &key);
     c.reply.bulk(text);
     Ok(())
 }

@@ -7,14 +7,19 @@ use crate::domain::{Collection, Key, KeyType, Value};
 
 use super::context::{Context, Done, from_ms, integer, is, to_ms};
 use super::databases;
+use super::events::Class;
 use super::lists::push_all;
 use super::strings::{after, invalid_expiry, type_name};
+use super::subcommands::push_help;
 
 pub(crate) fn del(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let mut count = 0;
     for name in &a[1..] {
         let key = c.key(name)?;
-        count += usize::from(c.remove(&key));
+        if c.remove(&key) {
+            count += 1;
+            c.notify(Class::Generic, "del", &key);
+        }
     }
     c.reply.count(count);
     Ok(())
@@ -25,7 +30,11 @@ pub(crate) fn exists(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     for name in &a[1..] {
         let key = c.key(name)?;
         let found = c.data.record(&key).filter(|it| it.key_type(c.data.now()).is_some());
-        c.note_read(found.as_ref());
+        if is(a[0], "touch") {
+            c.note_read(found.as_ref());
+        } else {
+            c.data.note_lookup(found.is_some());
+        }
         count += usize::from(found.is_some());
     }
     c.reply.count(count);
@@ -79,9 +88,11 @@ pub(crate) fn expire(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     if is_allowed {
         if ms <= c.now_ms() {
             c.data.remove(&key);
+            c.notify(Class::Generic, "del", &key);
         } else {
             let until = if is_absolute { from_ms(ms) } else { after(c, number, unit) };
             c.data.expire(&key, Some(until));
+            c.notify(Class::Generic, "expire", &key);
         }
     }
     c.reply.boolean(is_allowed);
@@ -93,6 +104,7 @@ pub(crate) fn persist(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let expires = c.data.expires(&key).is_some();
     if expires {
         c.data.expire(&key, None);
+        c.notify(Class::Generic, "persist", &key);
     }
     c.reply.boolean(expires);
     Ok(())
@@ -141,8 +153,12 @@ fn copy_key(c: &mut Context<'_>, from: &Key, to: &Key) -> Done {
             members.elements().map(|it| it.value()),
         )?;
     } else {
-        for member in members.elements() {
-            c.data.set(&to.with_member(member.name())?, member.to_value())?;
+        for member in members.fields(0..members.len()) {
+            let copy = to.with_member(member.name())?;
+            c.data.set(&copy, member.to_value())?;
+            if let Some(until) = member.expires() {
+                c.data.expire(&copy, Some(until));
+            }
         }
     }
     if until.is_some() {
@@ -164,6 +180,8 @@ pub(crate) fn rename(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     if from != to {
         copy_key(c, &from, &to)?;
         c.data.remove(&from);
+        c.notify(Class::Generic, "rename_from", &from);
+        c.notify(Class::Generic, "rename_to", &to);
     }
     if if_free {
         c.reply.integer(1);
@@ -197,7 +215,9 @@ pub(crate) fn copy(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         copy_key(c, &from, &to)?;
         if moves {
             c.data.remove(&from);
+            c.notify(Class::Generic, "move_from", &from);
         }
+        c.notify(Class::Generic, if moves { "move_to" } else { "copy_to" }, &to);
     }
     c.reply.boolean(is_done);
     Ok(())
@@ -214,7 +234,7 @@ pub(crate) fn object(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = match a.get(2) {
         Some(name) => c.key(name)?,
         None if is(a[1], "HELP") => {
-            c.reply.strings(&["OBJECT ENCODING|FREQ|IDLETIME|REFCOUNT <key>"]);
+            push_help(&mut c.reply, "object");
             return Ok(());
         }
         None => return Err(CommandError::SYNTAX),
@@ -245,11 +265,16 @@ fn encoding(found: KeyType, value: Option<&Value>) -> &'static str {
         KeyType::Map | KeyType::Set => "hashtable",
         KeyType::SortedSet => "skiplist",
         KeyType::List => "quicklist",
+        KeyType::Stream => "stream",
     }
 }
 
 /// `MEMORY USAGE`: the memory that a key and its members take on this node.
 pub(crate) fn memory(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
+    if is(a[1], "HELP") {
+        push_help(&mut c.reply, "memory");
+        return Ok(());
+    }
     if !is(a[1], "USAGE") || a.len() < 3 {
         return Err(CommandError::new("ERR only MEMORY USAGE <key> is supported"));
     }

@@ -105,6 +105,14 @@ impl ScanOptions {
         self.pattern.as_ref().is_none_or(|pattern| pattern.matches(text))
     }
 
+    /// For all scans but `HSCAN`.
+    pub(crate) fn refuse_novalues(&self) -> Done {
+        if self.without_values {
+            return Err(CommandError::new("ERR NOVALUES option can only be used in HSCAN"));
+        }
+        Ok(())
+    }
+
     /// What everything begins with that matches.
     pub(crate) fn prefix(&self) -> &[u8] {
         self.pattern.as_ref().map(Glob::prefix).unwrap_or_default()
@@ -113,6 +121,7 @@ impl ScanOptions {
 
 pub(crate) fn scan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let options = ScanOptions::parse(a[1], &a[2..])?;
+    options.refuse_novalues()?;
     let db = c.db;
     let prefix = options.prefix();
     let prefix = [&databases::prefix(db), prefix].concat();

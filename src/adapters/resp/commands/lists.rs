@@ -6,6 +6,7 @@ use crate::domain::data::{Element, IndexRange};
 use crate::domain::{Collection, Key, KeyType, Value};
 
 use super::context::{Context, Done, integer, is, positive};
+use super::events::Class;
 use super::members;
 use super::sets::counted_keys;
 use super::sorted_set_algebra::pop_count;
@@ -20,6 +21,14 @@ const fn end_of(command: &[u8]) -> End {
         End::Left
     } else {
         End::Right
+    }
+}
+
+/// The events for a push and for a pop at an end.
+const fn events_at(end: End) -> (&'static str, &'static str) {
+    match end {
+        End::Left => ("lpush", "lpop"),
+        End::Right => ("rpush", "rpop"),
     }
 }
 
@@ -54,7 +63,11 @@ pub(crate) fn push(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let list = c.collection(&key, KeyType::List)?;
     let elements = if list.is_empty() && matches!(a[0], [.., b'x' | b'X']) { &[] } else { &a[2..] };
     c.reply.count(list.len() + elements.len());
-    push_all(c, &key, &list, end_of(a[0]), elements)
+    push_all(c, &key, &list, end_of(a[0]), elements)?;
+    if !elements.is_empty() {
+        c.notify(Class::List, events_at(end_of(a[0])).0, &key);
+    }
+    Ok(())
 }
 
 pub(crate) fn llen(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -68,7 +81,11 @@ fn take(c: &mut Context<'_>, key: &Key, list: &Collection, end: End, count: Opti
         c.reply.array(ranks.len());
     }
     end.first(list.range(ranks.clone())).for_each(|element| c.reply.bulk(element.value()));
-    remove(c, key, list.range(ranks))
+    remove(c, key, list.range(ranks))?;
+    if count != Some(0) {
+        c.notify_removal(Class::List, events_at(end).1, key);
+    }
+    Ok(())
 }
 
 /// Removes elements of a list.
@@ -145,12 +162,14 @@ pub(crate) fn lmove(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     };
     let target = c.collection(&to, KeyType::List)?;
     c.reply.bulk(element.value());
-    if from == to && from_end == to_end {
-        return Ok(());
+    if from != to || from_end != to_end {
+        // In this order. A list that is empty in between would lose its expiry.
+        push_all(c, &to, &target, to_end, [element.value()])?;
+        remove(c, &from, [element])?;
     }
-    // In this order. A list that is empty in between would lose its expiry.
-    push_all(c, &to, &target, to_end, [element.value()])?;
-    remove(c, &from, [element])
+    c.notify(Class::List, events_at(to_end).0, &to);
+    c.notify_removal(Class::List, events_at(from_end).1, &from);
+    Ok(())
 }
 
 pub(crate) fn lrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -177,6 +196,7 @@ pub(crate) fn lset(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     }
     let element = list::element_at(&list, integer(a[2])?).ok_or(CommandError::OUT_OF_RANGE)?;
     c.data.set(&key.with_member(element.name())?, Value::element(a[3]))?;
+    c.notify(Class::List, "lset", &key);
     c.reply.ok();
     Ok(())
 }
@@ -189,7 +209,11 @@ pub(crate) fn ltrim(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let kept = range.within(list.len());
     c.reply.ok();
     let trimmed = list.range(0..kept.start).chain(list.range(kept.end..list.len()));
-    remove(c, &key, trimmed)
+    remove(c, &key, trimmed)?;
+    if !list.is_empty() {
+        c.notify_removal(Class::List, "ltrim", &key);
+    }
+    Ok(())
 }
 
 pub(crate) fn lrem(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -201,7 +225,11 @@ pub(crate) fn lrem(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let same = list::find(&list, a[3], end, usize::MAX).take(wanted.unwrap_or(usize::MAX));
     let same: Vec<_> = same.map(|(_, element)| element).collect();
     c.reply.count(same.len());
-    remove(c, &key, same)
+    if !same.is_empty() {
+        remove(c, &key, same)?;
+        c.notify_removal(Class::List, "lrem", &key);
+    }
+    Ok(())
 }
 
 pub(crate) fn linsert(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -218,6 +246,7 @@ pub(crate) fn linsert(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     };
     let position = list::position_at(&list, pivot + usize::from(!is_before), c.data.next_version());
     c.data.set(&key.with_member(position.ok_or(NO_POSITION)?)?, Value::element(a[4]))?;
+    c.notify(Class::List, "linsert", &key);
     c.reply.count(list.len() + 1);
     Ok(())
 }

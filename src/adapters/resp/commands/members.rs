@@ -7,6 +7,7 @@ use crate::domain::data::Element;
 use crate::domain::{Collection, KeyType};
 
 use super::context::{Context, Done, integer, is};
+use super::events::Class;
 use super::listing::ScanOptions;
 
 /// How often the same member may be in a reply.
@@ -15,7 +16,7 @@ const MAX_REPEATED: i64 = 1_000_000;
 /// Writes the value or the score of a member.
 pub(crate) type PushValue = fn(&mut Reply, &Element<'_>);
 
-/// `HLEN`, `SCARD`, `ZCARD` and `LLEN`.
+/// `SCARD`, `ZCARD` and `LLEN`.
 pub(crate) fn len(c: &mut Context<'_>, a: &[&[u8]], wanted: KeyType) -> Done {
     let len = c.collection(&c.key(a[1])?, wanted)?.len();
     c.reply.count(len);
@@ -33,6 +34,14 @@ pub(crate) fn remove(c: &mut Context<'_>, a: &[&[u8]], wanted: KeyType) -> Done 
             c.data.remove(&member);
             count += 1;
         }
+    }
+    if count > 0 {
+        let (class, event) = match wanted {
+            KeyType::Map => (Class::Hash, "hdel"),
+            KeyType::Set => (Class::Set, "srem"),
+            _ => (Class::SortedSet, "zrem"),
+        };
+        c.notify_removal(class, event, &key);
     }
     c.reply.count(count);
     Ok(())
@@ -104,10 +113,18 @@ pub(crate) fn scan(
     push: Option<PushValue>,
 ) -> Done {
     let options = ScanOptions::parse(a[2], &a[3..])?;
+    if wanted != KeyType::Map {
+        options.refuse_novalues()?;
+    }
     let members = c.collection(&c.key(a[1])?, wanted)?;
     let (ranks, next) = members.page(options.cursor, options.count);
     let mut page = Vec::with_capacity(ranks.len());
-    page.extend(members.range(ranks).filter(|member| options.matches(&member.name())));
+    let matches = |member: &Element<'_>| options.matches(&member.name());
+    if wanted == KeyType::Map {
+        page.extend(members.fields(ranks).filter(matches));
+    } else {
+        page.extend(members.range(ranks).filter(matches));
+    }
     let push = push.filter(|_| !options.without_values);
     c.reply.array(2);
     c.reply.bulk(next.to_string());

@@ -11,23 +11,34 @@
 #![expect(clippy::unnecessary_wraps, reason = "all commands have the same signature")]
 
 pub(crate) mod batch;
+mod bitmaps;
 pub(crate) mod command;
 pub(crate) mod context;
 #[cfg(test)]
 mod costs;
 pub(crate) mod databases;
+pub(crate) mod events;
+mod field_expiry;
+mod functions;
 mod general;
+mod geo;
 mod hashes;
+mod hyperloglogs;
 pub(crate) mod keys;
+mod lcs;
 mod listing;
 mod lists;
 mod members;
 pub(crate) mod permissions;
 pub(crate) mod refused;
+pub(crate) mod report;
 mod scripting;
 mod sets;
+mod sort;
 mod sorted_set_algebra;
 mod sorted_sets;
+pub(crate) mod streams;
 mod strings;
+pub(crate) mod subcommands;
 pub(crate) mod table;
 pub(crate) mod watched;

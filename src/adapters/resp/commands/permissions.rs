@@ -2,12 +2,16 @@
 
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::CommandError;
+use crate::adapters::resp::server::messages::INVALIDATIONS;
 use crate::domain::{Access, Role};
 
 use super::command::{Command, Flags};
 use super::context::{Done, is};
 use super::listing::ScanOptions;
 use super::table::{COMMANDS, SUBCOMMANDS};
+
+pub(super) const KEY_NOT_COVERED: CommandError =
+    CommandError::new("NOPERM the token does not cover this key");
 
 /// Whether a token can deny this: a command, or `@` and a group of commands.
 pub fn can_deny(name: &str) -> bool {
@@ -52,12 +56,17 @@ pub(crate) fn check_access(access: &Access, command: &Command, arguments: &[&[u8
         return Err(format!("NOPERM '{}' requires a token without prefixes", name()).into());
     }
     let rest = arguments.get(1 + usize::from(subcommand.is_some())..).unwrap_or_default();
+    // A subscriber only gets the keyspace events for its own keys.
+    let subscribes = matches!(command.name, "subscribe" | "psubscribe");
+    let names = || rest.iter().filter(|name| !(subscribes && name.starts_with(b"__key")));
+    let is_covered =
+        |name: &&[u8]| access.covers_name(name) || (subscribes && *name == INVALIDATIONS);
     let count = if has(Flags::CHANNELS) { rest.len() } else { has(Flags::CHANNEL).into() };
-    if !rest.iter().take(count).all(|channel| access.covers_name(channel)) {
+    if !names().take(count).all(is_covered) {
         return Err(CommandError::new("NOPERM the token does not cover this channel"));
     }
     if has(Flags::PATTERNS) {
-        rest.iter().try_for_each(|pattern| check_prefix(access, Glob::new(pattern)?.prefix()))?;
+        names().try_for_each(|pattern| check_prefix(access, Glob::new(pattern)?.prefix()))?;
     }
     if let Some((cursor, options)) = rest.split_first().filter(|_| has(Flags::MATCHES)) {
         check_prefix(access, ScanOptions::parse(cursor, options)?.prefix())?;
@@ -65,7 +74,7 @@ pub(crate) fn check_access(access: &Access, command: &Command, arguments: &[&[u8
     if command.keys.of(arguments).iter().all(|key| access.covers_name(key)) {
         return Ok(());
     }
-    Err(CommandError::new("NOPERM the token does not cover this key"))
+    Err(KEY_NOT_COVERED)
 }
 
 /// Fails unless the token covers everything that matches a pattern with this beginning.
@@ -107,7 +116,14 @@ mod tests {
             ("00111", "get other,keys *,keys app*,keys [a]pp:*,scan 0,scan 0 match app:* match *"),
             ("00111", "subscribe app:1 other,psubscribe app:* *,pubsub numsub other,client list"),
             ("00111", "dbsize,randomkey,watch other,object encoding other,zunion 2 app:1 other"),
+            ("01011", "sort app:1 get store store app:2,fcall f 1 app:1,function list"),
+            ("00011", "sort app:1 store app:2 store other,georadius app:1 0 0 1 m storedist other"),
+            ("00011", "function load x,function delete x,function restore x,function flush"),
             ("00011", "publish other app:1,flushall,flushdb,rename app:1 other,eval x 1 other"),
+            ("11111", "subscribe __keyevent@0__:del __redis__:invalidate,psubscribe __key*"),
+            ("00111", "ssubscribe other,pubsub shardnumsub other,keys __key*"),
+            ("00011", "spublish other x,publish __keyevent@0__:del app:1"),
+            ("00001", "monitor"),
             ("00001", "script flush,SLOWLOG RESET,client kill id 1,config set a b,latency reset"),
         ] {
             for command in commands.split(',') {

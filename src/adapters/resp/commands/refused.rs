@@ -6,25 +6,7 @@ use super::command::{Command, Flags, Keys, Run};
 
 /// Their group, their names and the reason.
 const REFUSED: &[(&str, &str, &str)] = &[
-    (
-        "stream",
-        "xadd xread xreadgroup xgroup xack xlen xrange xrevrange xdel xtrim xinfo xpending xclaim xautoclaim xsetid",
-        "streams are not supported yet",
-    ),
-    (
-        "bitmap",
-        "setbit getbit bitcount bitop bitpos bitfield bitfield_ro",
-        "strings have no operations on bits",
-    ),
-    ("hyperloglog", "pfadd pfcount pfmerge", "use a set to count unique members"),
-    (
-        "geo",
-        "geoadd geodist geohash geopos georadius georadiusbymember geosearch geosearchstore georadius_ro georadiusbymember_ro",
-        "geospatial indexes are not supported",
-    ),
-    ("generic", "sort sort_ro", "sort in the application, or use a sorted set"),
     ("generic", "dump restore migrate", "use lally export and lally import"),
-    ("string", "lcs", "compare in the application"),
     (
         "server",
         "replicaof slaveof psync sync replconf",
@@ -39,10 +21,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
         "the log is compacted when it is worthwhile; use POST /admin/compact",
     ),
     ("server", "shutdown", "stop the process with a signal"),
-    ("server", "monitor", "it would show the data of all clients; use lally watch"),
     ("server", "debug", "it is for the developers of Redis"),
-    ("scripting", "function fcall fcall_ro", "use EVAL"),
-    ("pubsub", "spublish ssubscribe sunsubscribe", "use PUBLISH and SUBSCRIBE"),
     ("connection", "asking", "Redis Cluster is not supported"),
 ];
 

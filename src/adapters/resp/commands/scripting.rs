@@ -11,11 +11,7 @@ use super::context::{Context, Done, is};
 pub(crate) fn eval(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let name = a[0].to_ascii_lowercase();
     let count = parse_integer(a[2]).ok_or(CommandError::NOT_AN_INTEGER)?;
-    let count = usize::try_from(count)
-        .map_err(|_| CommandError::new("ERR Number of keys can't be negative"))?;
-    let (keys, arguments) = a[3..]
-        .split_at_checked(count)
-        .ok_or(CommandError::new("ERR Number of keys can't be greater than number of args"))?;
+    let (keys, arguments) = a[3..].split_at(key_count(count, &a[3..])?);
     let (sha, source) = if name.starts_with(b"evalsha") {
         (String::from_utf8_lossy(a[1]).to_lowercase(), None)
     } else {
@@ -23,7 +19,20 @@ pub(crate) fn eval(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     };
     let is_read_only = name.ends_with(b"_ro");
     let server = c.server;
-    server.scripts.run(c, &Call { sha, source, keys, arguments, is_read_only })
+    server.scripts.run(
+        c,
+        &Call { name: &sha, is_function: false, keys, arguments, is_read_only },
+        source,
+    )
+}
+
+/// Checks that so many of the arguments can be keys.
+pub(super) fn key_count(count: i64, arguments: &[&[u8]]) -> Result<usize, CommandError> {
+    match usize::try_from(count) {
+        Ok(count) if count <= arguments.len() => Ok(count),
+        Ok(_) => Err(CommandError::new("ERR Number of keys can't be greater than number of args")),
+        Err(_) => Err(CommandError::new("ERR Number of keys can't be negative")),
+    }
 }
 
 pub(crate) fn script(c: &mut Context<'_>, a: &[&[u8]]) -> Done {

@@ -6,6 +6,7 @@ use crate::domain::data::{Element, Unpacked};
 use crate::domain::{Collection, KeyType, Value};
 
 use super::context::{Context, Done, is, positive};
+use super::events::Class;
 use super::members;
 
 pub(crate) fn sadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -18,6 +19,9 @@ pub(crate) fn sadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             c.data.set(&element, Value::nothing())?;
             new += 1;
         }
+    }
+    if new > 0 {
+        c.notify(Class::Set, "sadd", &key);
     }
     c.reply.integer(new);
     Ok(())
@@ -67,7 +71,11 @@ pub(crate) fn spop(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     for member in &taken {
         c.reply.bulk(member.name());
     }
-    c.remove_members(&key, taken.iter().map(Element::name))
+    c.remove_members(&key, taken.iter().map(Element::name))?;
+    if !taken.is_empty() {
+        c.notify_removal(Class::Set, "spop", &key);
+    }
+    Ok(())
 }
 
 pub(crate) fn srandmember(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -89,8 +97,10 @@ pub(crate) fn smove(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let is_in = c.data.get(&source).is_some();
     if is_in && from != to {
         c.data.remove(&source);
+        c.notify_removal(Class::Set, "srem", &from);
         if c.data.get(&target).is_none() {
             c.data.set(&target, Value::nothing())?;
+            c.notify(Class::Set, "sadd", &to);
         }
     }
     c.reply.boolean(is_in);
@@ -135,11 +145,17 @@ pub(crate) fn combine_store(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let sets = sets(c, &a[2..])?;
     let names = combined(&sets, combination(a[0]));
     let to = c.key(a[1])?;
-    c.remove(&to);
+    let existed = c.remove(&to);
     c.reply.count(names.len());
     for name in names {
         c.data.set(&to.with_member(name)?, Value::nothing())?;
     }
+    let event = match combination(a[0]) {
+        Combination::Intersection => "sinterstore",
+        Combination::Union => "sunionstore",
+        Combination::Difference => "sdiffstore",
+    };
+    c.notify_store(Class::Set, event, &to, existed);
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use crate::domain::data::sorted_set::{self, Aggregate, SortedSet};
 use crate::domain::{Collection, KeyType};
 
 use super::context::{Context, Done, is, positive};
+use super::events::Class;
 use super::sets::{CountedKeys, combination, count_common, count_limit, counted_keys};
 use super::sorted_sets::{push_members, store};
 
@@ -53,7 +54,12 @@ pub(crate) fn combine(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let sets = sets(c, keys)?;
     let mut members = sorted_set::combine(&sets, &weights, how, aggregate);
     if stores {
-        return store(c, a[1], members);
+        let event = match how {
+            Combination::Intersection => "zinterstore",
+            Combination::Union => "zunionstore",
+            Combination::Difference => "zdiffstore",
+        };
+        return store(c, a[1], members, event);
     }
     // Members with the same score stay in the order of their names.
     members.sort_by_key(|(_, score)| *score);
@@ -108,6 +114,13 @@ fn pop(
         c.reply.bulk(member);
         c.reply.score(score);
         c.remove_members(&key, [member])?;
+    }
+    if count > 0 {
+        c.notify_removal(
+            Class::SortedSet,
+            if end == End::Left { "zpopmin" } else { "zpopmax" },
+            &key,
+        );
     }
     Ok(true)
 }

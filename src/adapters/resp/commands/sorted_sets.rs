@@ -11,6 +11,7 @@ use crate::domain::data::{Element, IndexRange};
 use crate::domain::{Key, KeyType, OpKind, Score, Value};
 
 use super::context::{Context, Done, integer, is};
+use super::events::Class;
 use super::members;
 
 pub(crate) const NOT_A_NUMBER: CommandError =
@@ -91,6 +92,9 @@ pub(crate) fn zadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             result = Some(score);
         }
     }
+    if changed > 0 {
+        c.notify(Class::SortedSet, if incr { "zincr" } else { "zadd" }, &key);
+    }
     match (incr, result) {
         (true, Some(score)) => c.reply.score(score),
         (true, None) => c.reply.null(),
@@ -104,9 +108,12 @@ pub(crate) fn zincrby(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
     c.has_type(&key, KeyType::SortedSet)?;
     let member = key.with_member(a[3])?;
-    let old = score_of(c, &member).map_or(0.0, Score::as_f64);
-    let score = Score::new(old + by.as_f64()).ok_or(NOT_A_NUMBER)?;
+    let old = score_of(c, &member);
+    let score = Score::new(old.map_or(0.0, Score::as_f64) + by.as_f64()).ok_or(NOT_A_NUMBER)?;
     c.data.set(&member, Value::score(score))?;
+    if old != Some(score) {
+        c.notify(Class::SortedSet, "zincr", &key);
+    }
     c.reply.score(score);
     Ok(())
 }
@@ -311,15 +318,21 @@ pub(crate) fn push_members<'a>(
 }
 
 /// Replaces a key by a sorted set with these members, and replies with their number.
-pub(crate) fn store(c: &mut Context<'_>, name: &[u8], mut members: Vec<Scored<'_>>) -> Done {
+pub(crate) fn store(
+    c: &mut Context<'_>,
+    name: &[u8],
+    mut members: Vec<Scored<'_>>,
+    event: &'static str,
+) -> Done {
     let key = c.key(name)?;
-    c.remove(&key);
+    let existed = c.remove(&key);
     c.reply.count(members.len());
     // In this order, they fill the blocks in which they are kept.
     members.sort_unstable();
     for (member, score) in members {
         c.data.set(&key.with_member(member)?, Value::score(score))?;
     }
+    c.notify_store(Class::SortedSet, event, &key, existed);
     Ok(())
 }
 
@@ -333,7 +346,7 @@ pub(crate) fn zrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 
 pub(crate) fn zrangestore(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let (set, ranks) = parse_range(c, a[0], &a[2..])?.0.find(c)?;
-    store(c, a[1], set.range(ranks).collect())
+    store(c, a[1], set.range(ranks).collect(), "zrangestore")
 }
 
 /// `ZCOUNT` and `ZLEXCOUNT`.
@@ -350,7 +363,16 @@ pub(crate) fn zremrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let (request, _) = parse_range(c, a[0], &a[1..])?;
     let (set, ranks) = request.find(c)?;
     c.reply.count(ranks.len());
-    c.remove_members(&request.key, set.range(ranks).map(|(member, _)| member))
+    if !ranks.is_empty() {
+        c.remove_members(&request.key, set.range(ranks).map(|(member, _)| member))?;
+        let event = match request.by {
+            RangeBy::Rank => "zremrangebyrank",
+            RangeBy::Score => "zremrangebyscore",
+            RangeBy::Name => "zremrangebylex",
+        };
+        c.notify_removal(Class::SortedSet, event, &request.key);
+    }
+    Ok(())
 }
 
 pub(crate) fn zscan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {

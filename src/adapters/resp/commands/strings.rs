@@ -5,7 +5,9 @@ use crate::adapters::resp::protocol::reply::CommandError;
 use crate::domain::data::{IndexRange, string};
 use crate::domain::{Key, KeyType, OpKind, Timestamp};
 
+use super::bitmaps::bitmap;
 use super::context::{Context, Done, float, from_ms, integer, is};
+use super::events::Class;
 
 pub(crate) fn get(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     c.reply_string(&c.key(a[1])?).map(drop)
@@ -56,13 +58,16 @@ pub(crate) fn invalid_expiry(command: &str) -> CommandError {
 pub(crate) fn set(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let (mut expiry, mut returns_old) = (NewExpiry::None, false);
     let (mut if_absent, mut if_present) = (false, false);
-    let mut at = 3;
+    let (mut if_equal, mut at) = (None, 3);
     while let Some(word) = a.get(at) {
         at += 1;
         if is(word, "NX") {
             if_absent = true;
         } else if is(word, "XX") {
             if_present = true;
+        } else if is(word, "IFEQ") && if_equal.is_none() {
+            if_equal = Some(*a.get(at).ok_or(CommandError::SYNTAX)?);
+            at += 1;
         } else if is(word, "GET") {
             returns_old = true;
         } else {
@@ -78,7 +83,7 @@ pub(crate) fn set(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             }
         }
     }
-    if if_absent && if_present {
+    if u8::from(if_absent) + u8::from(if_present) + u8::from(if_equal.is_some()) > 1 {
         return Err(CommandError::SYNTAX);
     }
     let key = c.key(a[1])?;
@@ -86,14 +91,18 @@ pub(crate) fn set(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         c.data.declare(OpKind::Get, &key)?;
         c.reply_string(&key)?;
     }
-    if if_absent || if_present {
-        let exists = c.data.key_type(&key).is_some();
-        if exists == if_absent {
-            if !returns_old {
-                c.reply.null();
-            }
-            return Ok(());
+    let is_refused = if if_equal.is_some() {
+        // The reply tells whether the client has guessed the value.
+        c.data.declare(OpKind::Get, &key)?;
+        c.read_string(&key, |_, old| old != if_equal)?
+    } else {
+        (if_absent || if_present) && c.data.key_type(&key).is_some() == if_absent
+    };
+    if is_refused {
+        if !returns_old {
+            c.reply.null();
         }
+        return Ok(());
     }
     let until = match expiry {
         NewExpiry::Keep => c.data.expires(&key),
@@ -101,6 +110,10 @@ pub(crate) fn set(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         NewExpiry::None | NewExpiry::Never => None,
     };
     c.data.set(&key, string::value(a[2], until))?;
+    c.notify(Class::String, "set", &key);
+    if matches!(expiry, NewExpiry::At(_)) {
+        c.notify(Class::Generic, "expire", &key);
+    }
     if !returns_old {
         c.reply.ok();
     }
@@ -114,6 +127,8 @@ pub(crate) fn setex(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let until = if let Some(NewExpiry::At(until)) = expiry { Some(until) } else { None };
     let key = c.key(a[1])?;
     c.data.set(&key, string::value(a[3], until))?;
+    c.notify(Class::String, "set", &key);
+    c.notify(Class::Generic, "expire", &key);
     c.reply.ok();
     Ok(())
 }
@@ -123,6 +138,7 @@ pub(crate) fn setnx(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let is_free = c.data.key_type(&key).is_none();
     if is_free {
         c.data.set(&key, string::value(a[2], None))?;
+        c.notify(Class::String, "set", &key);
     }
     c.reply.boolean(is_free);
     Ok(())
@@ -131,13 +147,16 @@ pub(crate) fn setnx(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 pub(crate) fn getset(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
     c.reply_string(&key)?;
-    Ok(c.data.set(&key, string::value(a[2], None))?)
+    c.data.set(&key, string::value(a[2], None))?;
+    c.notify(Class::String, "set", &key);
+    Ok(())
 }
 
 pub(crate) fn getdel(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
     if c.reply_string(&key)? {
         c.data.remove(&key);
+        c.notify(Class::Generic, "del", &key);
     }
     Ok(())
 }
@@ -154,9 +173,18 @@ pub(crate) fn getex(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
     if c.reply_string(&key)? {
         match expiry {
-            NewExpiry::At(until) if until <= c.data.now() => c.data.remove(&key),
-            NewExpiry::At(until) => c.data.expire(&key, Some(until)),
-            NewExpiry::Never if c.data.expires(&key).is_some() => c.data.expire(&key, None),
+            NewExpiry::At(until) if until <= c.data.now() => {
+                c.data.remove(&key);
+                c.notify(Class::Generic, "del", &key);
+            }
+            NewExpiry::At(until) => {
+                c.data.expire(&key, Some(until));
+                c.notify(Class::Generic, "expire", &key);
+            }
+            NewExpiry::Never if c.data.expires(&key).is_some() => {
+                c.data.expire(&key, None);
+                c.notify(Class::Generic, "persist", &key);
+            }
             _ => {}
         }
     }
@@ -189,6 +217,7 @@ pub(crate) fn mset(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     }
     for (key, value) in pairs {
         c.data.set(&key, value)?;
+        c.notify(Class::String, "set", &key);
     }
     if if_absent {
         c.reply.integer(1);
@@ -199,11 +228,14 @@ pub(crate) fn mset(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 }
 
 pub(crate) fn strlen(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    c.read_string(&c.key(a[1])?, |reply, value| reply.count(value.map_or(0, <[u8]>::len)))
+    let record = c.string(&c.key(a[1])?)?;
+    let len = bitmap(c, record.as_ref()).len();
+    c.reply.count(len);
+    Ok(())
 }
 
 /// Writes other bytes, and keeps the expiry.
-fn rewrite(c: &mut Context<'_>, key: &Key, bytes: &[u8]) -> Done {
+pub(super) fn rewrite(c: &mut Context<'_>, key: &Key, bytes: &[u8]) -> Done {
     let until = c.data.expires(key);
     Ok(c.data.set(key, string::value(bytes, until))?)
 }
@@ -215,15 +247,17 @@ pub(crate) fn append(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     if !exists || !a[2].is_empty() {
         rewrite(c, &key, &bytes)?;
     }
+    c.notify(Class::String, "append", &key);
     c.reply.count(bytes.len());
     Ok(())
 }
 
 pub(crate) fn getrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let range = IndexRange(integer(a[2])?, integer(a[3])?);
-    c.read_string(&c.key(a[1])?, |reply, value| {
-        reply.bulk(string::range(value.unwrap_or_default(), range));
-    })
+    let record = c.string(&c.key(a[1])?)?;
+    let value = bitmap(c, record.as_ref());
+    c.reply.bulk(value.bytes(string::range(value.len(), range)));
+    Ok(())
 }
 
 pub(crate) fn setrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -243,6 +277,7 @@ pub(crate) fn setrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let bytes =
         c.read_string(&key, |_, old| string::overwritten(old.unwrap_or_default(), offset, a[3]))?;
     rewrite(c, &key, &bytes)?;
+    c.notify(Class::String, "setrange", &key);
     c.reply.count(bytes.len());
     Ok(())
 }
@@ -261,6 +296,7 @@ pub(crate) fn incr(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let key = c.key(a[1])?;
     c.has_type(&key, KeyType::Value)?;
     let number = c.data.increment(&key, by)?;
+    c.notify(Class::String, "incrby", &key);
     c.reply.integer(number);
     Ok(())
 }
@@ -271,6 +307,7 @@ pub(crate) fn incrbyfloat(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let text =
         c.read_string(&key, |_, old| add_float_text(old, by, CommandError::NOT_A_FLOAT))??;
     rewrite(c, &key, text.as_bytes())?;
+    c.notify(Class::String, "incrbyfloat", &key);
     c.reply.bulk(text);
     Ok(())
 }
@@ -294,5 +331,6 @@ pub(crate) const fn type_name(found: Option<KeyType>) -> &'static str {
         Some(KeyType::Set) => "set",
         Some(KeyType::SortedSet) => "zset",
         Some(KeyType::List) => "list",
+        Some(KeyType::Stream) => "stream",
     }
 }

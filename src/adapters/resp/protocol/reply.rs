@@ -12,6 +12,9 @@ use crate::ports::{ClientError, Refusal};
 use super::glob::InvalidGlob;
 use super::numbers::{as_whole, float_text};
 
+/// No reply begins with this byte.
+const RETRY: u8 = b' ';
+
 /// Why a command was refused, as the client sees it: a code in capitals, and a sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CommandError(pub(crate) Cow<'static, str>);
@@ -140,9 +143,26 @@ impl Reply {
         self.refused.is_none()
     }
 
-    /// Whether there is only a null from this place on.
+    /// Whether there is only a null from this place on, or [arguments for a retry](Self::retry_with).
     pub(crate) fn is_nothing_from(&self, begun: usize) -> bool {
-        matches!(self.bytes.get(begun..), Some(b"*-1\r\n" | b"$-1\r\n" | b"_\r\n"))
+        matches!(self.bytes.get(begun..), Some(b"*-1\r\n" | b"$-1\r\n" | b"_\r\n" | [RETRY, ..]))
+    }
+
+    /// Tells the connection that a blocking command has found nothing, and has to be retried with these last arguments.
+    pub(crate) fn retry_with(&mut self, arguments: &[impl ToString]) {
+        for argument in arguments {
+            self.bytes.push(RETRY);
+            self.bytes.extend_from_slice(argument.to_string().as_bytes());
+        }
+    }
+
+    /// If this has only [arguments for a retry](Self::retry_with), returns them and leaves a null.
+    pub(crate) fn take_retry(&mut self) -> Option<Vec<Vec<u8>>> {
+        self.pieces().flatten().next().filter(|first| **first == RETRY)?;
+        let all = self.pieces().collect::<Vec<_>>().concat();
+        self.truncate(0);
+        self.null_array();
+        Some(all.split(|byte| *byte == RETRY).skip(1).map(<[u8]>::to_vec).collect())
     }
 
     /// Counts what was written, even if there is no room.
@@ -282,6 +302,15 @@ impl Reply {
             _ if !self.is_resp3 => self.float_bulk(number),
             Some(whole) => self.number(b',', whole),
             None => self.line(b',', float_text(number).as_bytes()),
+        }
+    }
+
+    /// A number with a fraction that is formatted already.
+    pub(crate) fn decimal(&mut self, text: &str) {
+        if !self.is_resp3 {
+            self.bulk(text);
+        } else if self.reserve(text.len()) {
+            self.line(b',', text.as_bytes());
         }
     }
 

@@ -1,7 +1,7 @@
-//! `Scripts`: runs scripts, and remembers them by their hash.
+//! `Scripts`: runs scripts and functions, and remembers scripts by their hash.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
 use std::time::Instant;
 
@@ -15,6 +15,7 @@ use crate::adapters::resp::commands::permissions::check_access;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::{SCRIPT_RUN, encode_texts};
 
+use super::library::{Catalog, CatalogCache, FunctionInfo, Library};
 use super::limits::{MAX_MEMORY, MAX_TIME, check_size, check_time, limit_time};
 use super::patterns::{search, search_text};
 use super::sources::{KEPT_SCRIPTS, Sources};
@@ -27,14 +28,18 @@ const LOGGED_BYTES: usize = 1_024;
 /// Errors of scripts are cut off at this length.
 const ERROR_BYTES: usize = 16 * 1_024;
 
+/// How long the names and descriptions of the functions in a library may be together.
+const DESCRIBED_BYTES: usize = 1 << 20;
+
 /// The version of Redis that scripts and clients are told.
-pub(crate) const REDIS_VERSION: &str = "7.2.5";
-const REDIS_VERSION_NUMBER: u32 = 0x0007_0205;
+pub(crate) const REDIS_VERSION: &str = "7.4.1";
+const REDIS_VERSION_NUMBER: u32 = 0x0007_0401;
 
 #[derive(Default)]
 pub(crate) struct Scripts {
     /// Never held while a script runs.
     pub(crate) sources: Mutex<Sources>,
+    pub(crate) catalog: CatalogCache,
     state: Mutex<State>,
 }
 
@@ -43,19 +48,22 @@ struct State {
     engine: Option<Engine>,
     /// By hash. Not a `Function`, because Rust can refer to only 8,000 values of Lua directly.
     compiled: HashMap<String, RegistryKey>,
+    /// The functions that libraries have registered, by the hash of their code. A library that is missing here runs again.
+    registered: HashMap<String, RegistryKey>,
 }
 
 struct Engine {
     lua: Lua,
     compile: Function,
     run: Function,
+    register: Function,
 }
 
-/// How a script is called.
+/// How a script or a function is called.
 pub(crate) struct Call<'a> {
-    pub(crate) sha: String,
-    /// `None` if only the hash is known.
-    pub(crate) source: Option<&'a [u8]>,
+    /// The hash of the script, or the name of the function.
+    pub(crate) name: &'a str,
+    pub(crate) is_function: bool,
     pub(crate) keys: &'a [&'a [u8]],
     pub(crate) arguments: &'a [&'a [u8]],
     pub(crate) is_read_only: bool,
@@ -99,19 +107,64 @@ impl Scripts {
         *self.state.lock() = State::default();
     }
 
-    /// Runs a script and writes its result.
-    pub(crate) fn run(&self, c: &mut Context<'_>, call: &Call<'_>) -> Result<(), CommandError> {
-        let known = self.sources.lock().get(&call.sha);
-        let source = known.as_deref().or(call.source);
+    /// Runs a script and writes its result. There is no `source` if the client has sent only the hash.
+    pub(crate) fn run(
+        &self,
+        c: &mut Context<'_>,
+        call: &Call<'_>,
+        source: Option<&[u8]>,
+    ) -> Result<(), CommandError> {
+        let known = self.sources.lock().get(call.name);
+        let source = known.as_deref().or(source);
         let source =
             source.ok_or(CommandError::new("NOSCRIPT No matching script. Please use EVAL."))?;
         let mut state = self.state.lock();
-        let result = state.compile(&call.sha, source, deadline(c)).and_then(|script| {
-            if known.is_none() && self.sources.lock().insert(&call.sha, source, false) {
+        let result = state.compile(call.name, source, deadline(c)).and_then(|script| {
+            if known.is_none() && self.sources.lock().insert(call.name, source, false) {
                 c.data.publish(encode_texts(&[SCRIPT_RUN, source]));
             }
             let is_read_only = call.is_read_only || Shebang::of(source)?.is_read_only;
             state.engine()?.run(c, call, &script, is_read_only)
+        });
+        state.free_memory(&self.sources);
+        result
+    }
+
+    /// Runs the code of a library, to find out which functions it has.
+    pub(crate) fn register(
+        &self,
+        c: &mut Context<'_>,
+        name: &str,
+        code: &[u8],
+    ) -> Result<Library, CommandError> {
+        let (mut state, sha) = (self.state.lock(), sha1(code));
+        let functions = state.register(&sha, code, deadline(c));
+        let functions = functions.and_then(|it| describe(&it).map_err(|it| not_registered(&it)));
+        state.free_memory(&self.sources);
+        let functions = Some(functions?).filter(|functions| !functions.is_empty());
+        let functions = functions.ok_or(CommandError::new("ERR No functions registered"))?;
+        Ok(Library { name: name.to_owned(), sha, functions })
+    }
+
+    /// Runs a function of a library and writes its result.
+    pub(crate) fn run_function(
+        &self,
+        c: &mut Context<'_>,
+        call: &Call<'_>,
+        catalog: &Catalog,
+        library: &Library,
+    ) -> Result<(), CommandError> {
+        let mut state = self.state.lock();
+        let known = state.engine.as_ref().zip(state.registered.get(&library.sha));
+        let functions = match known.and_then(|(engine, it)| engine.lua.registry_value(it).ok()) {
+            Some(functions) => Ok(functions),
+            None => state.register(&library.sha, &catalog.code(library), deadline(c)),
+        };
+        let result = functions.and_then(|functions| {
+            let function = functions.raw_get::<Table>(call.name.to_ascii_lowercase());
+            let callback = function.and_then(|function| function.raw_get("callback"));
+            let callback = callback.map_err(|error| not_registered(&error))?;
+            state.engine()?.run(c, call, &callback, call.is_read_only)
         });
         state.free_memory(&self.sources);
         result
@@ -144,14 +197,32 @@ impl State {
             return engine.lua.registry_value(compiled).map_err(failed);
         }
         Shebang::of(source)?;
-        // A comment instead of the first line, so that line numbers stay.
-        let text =
-            if source.starts_with(b"#!") { [b"--", source].concat() } else { source.to_vec() };
         let engine = self.engine()?;
-        let compiled = engine.compile(&text, deadline).map_err(failed)?;
+        let compiled = engine.compile(source, "@user_script", deadline).map_err(failed)?;
         let kept = engine.lua.create_registry_value(&compiled).map_err(failed)?;
         self.compiled.insert(sha.to_owned(), kept);
         Ok(compiled)
+    }
+
+    /// Runs the code of a library. Returns its functions by their names in lower case.
+    fn register(
+        &mut self,
+        sha: &str,
+        code: &[u8],
+        deadline: Instant,
+    ) -> Result<Table, CommandError> {
+        let engine = self.engine()?;
+        let compiled = engine.compile(code, "@user_function", deadline).map_err(|error| {
+            format!("ERR Error compiling function: {}", one_line(&error.to_string()))
+        })?;
+        let functions = limit_time(&engine.lua, deadline)
+            .and_then(|()| engine.register.call::<Table>(compiled));
+        engine.lua.remove_global_hook();
+        check_time(&engine.lua).map_err(|_| CommandError::new("ERR FUNCTION LOAD timeout"))?;
+        let kept = functions.and_then(|it| Ok((engine.lua.create_registry_value(&it)?, it)));
+        let (kept, functions) = kept.map_err(|error| not_registered(&error))?;
+        self.registered.insert(sha.to_owned(), kept);
+        Ok(functions)
     }
 
     /// Leaves at least three quarters of the memory to the next script. If compiled scripts take more, Lua starts again.
@@ -247,14 +318,16 @@ impl Engine {
         };
         ours.raw_set("log", lua.create_function(log)?)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
-        let (compile, run) = prelude.call(ours)?;
-        Ok(Self { lua, compile, run })
+        let (compile, run, register) = prelude.call(ours)?;
+        Ok(Self { lua, compile, run, register })
     }
 
-    fn compile(&self, text: &[u8], deadline: Instant) -> mlua::Result<Function> {
-        let text = self.lua.create_string(text)?;
+    fn compile(&self, source: &[u8], name: &str, deadline: Instant) -> mlua::Result<Function> {
+        // A comment instead of the first line, so that line numbers stay.
+        let comment: &[u8] = if source.starts_with(b"#!") { b"--" } else { b"" };
+        let text = self.lua.create_string([comment, source].concat())?;
         limit_time(&self.lua, deadline)?;
-        let compiled = self.compile.call::<(Option<Function>, Value)>((text, "@user_script"));
+        let compiled = self.compile.call::<(Option<Function>, Value)>((text, name));
         self.lua.remove_global_hook();
         match compiled? {
             (Some(compiled), _) => Ok(compiled),
@@ -281,7 +354,7 @@ impl Engine {
         let result = match result {
             Ok((true, value)) => ResultWriter::new(&self.lua, &mut c.reply).write(&value, 0),
             Ok((false, error)) => {
-                let error = failure(&error, &call.sha);
+                let error = failure(&error, call);
                 let is_stopped =
                     c.lacked_room || is_out_of_memory(&error.0) || check_time(&self.lua).is_err();
                 Err(ResultError { error, is_stopped })
@@ -320,9 +393,30 @@ impl Engine {
                     execute(lua, &mut c, &arguments, count, is_check, is_read_only)
                 },
             )?;
-            self.run.call((execute, keys, arguments, script))
+            self.run.call((execute, keys, arguments, script, call.is_function))
         })
     }
+}
+
+/// Copies the names, descriptions and flags of registered functions out of Lua.
+fn describe(functions: &Table) -> mlua::Result<BTreeMap<String, FunctionInfo>> {
+    let (mut described, mut bytes) = (BTreeMap::new(), 0);
+    functions.for_each(|key: String, function: Table| {
+        let description: Option<mlua::LuaString> = function.raw_get("description")?;
+        bytes += key.len() + description.as_ref().map_or(0, |text| text.as_bytes().len());
+        if bytes > DESCRIBED_BYTES {
+            return Err(mlua::Error::runtime("the names and descriptions exceed 1 MiB"));
+        }
+        let description = description.map(|text| text.to_string_lossy());
+        let (name, flags) = (function.raw_get("name")?, function.raw_get("flags")?);
+        described.insert(key, FunctionInfo { name, description, flags });
+        Ok(())
+    })?;
+    Ok(described)
+}
+
+fn not_registered(error: &mlua::Error) -> CommandError {
+    format!("ERR Error registering functions: ERR {}", one_line(&error.to_string())).into()
 }
 
 /// When the scripts of this program are stopped.
@@ -416,7 +510,7 @@ fn check_callable(
 }
 
 /// What the client is told of an error that ended a script.
-fn failure(error: &Value, sha: &str) -> CommandError {
+fn failure(error: &Value, call: &Call<'_>) -> CommandError {
     let text = match error {
         Value::Table(table) => match table.raw_get::<Value>("err") {
             Ok(Value::String(text)) => shortened(&text),
@@ -428,10 +522,11 @@ fn failure(error: &Value, sha: &str) -> CommandError {
         Value::Number(number) => format!("ERR {number}"),
         other => format!("ERR the script raised a value of type {}", other.type_name()),
     };
-    let line = text.split("user_script:").nth(1).and_then(|rest| rest.split(':').next());
+    let chunk = if call.is_function { "user_function:" } else { "user_script:" };
+    let line = text.split(chunk).nth(1).and_then(|rest| rest.split(':').next());
     let of_command = error.as_table().and_then(|table| table.raw_get::<u32>("line").ok());
     let line = of_command.or_else(|| line?.parse().ok()).unwrap_or(1);
-    format!("{text} script: {sha}, on @user_script:{line}.").into()
+    format!("{text} script: {}, on @{chunk}{line}.", call.name).into()
 }
 
 /// The line of the script that has called `redis.call`. `None` if it was called from a library.

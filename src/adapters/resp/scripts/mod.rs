@@ -1,6 +1,7 @@
 //! Scripts in Lua: `EVAL` and its relatives.
 //!
 //! * `engine` runs them, and `limits` bounds their time and memory.
+//! * `library` stores functions, which run like scripts.
 //! * `prelude.lua` is what they see of Lua.
 //! * `values` converts between Lua and replies.
 //! * `patterns` finds texts, with limits that the library of Lua does not have.
@@ -9,6 +10,7 @@
 mod bits;
 pub(crate) mod engine;
 mod json;
+pub(crate) mod library;
 mod limits;
 mod msgpack;
 mod pack;

@@ -1,5 +1,5 @@
 -- What scripts see of Lua. Everything they can reach is the same for all of them, so nothing of it can be changed.
--- Returns a function that compiles a script, and one that runs it.
+-- Returns three functions: they compile a script, run a script or a function, and run the code of a library.
 --
 -- Lua 5.1.5 gets no fixes any more. This file keeps scripts away from its known faults; SECURITY.md lists them.
 
@@ -302,6 +302,32 @@ local function shown(reason)
     return type(reason) == 'userdata' and libraries.error_text(reason) or reason
 end
 
+-- The `pcall` of Lua 5.1 adds its status to the results without making room for it. After many results, that fails an assertion
+-- in debug builds. So it only calls these functions, which return one value.
+local function first_result(call, ...)
+    return (call(...))
+end
+
+local function packed(...)
+    return { n = select('#', ...), ... }
+end
+
+local function all_results(call, ...)
+    return packed(call(...))
+end
+
+-- What an error begins with if it names the line above as its place.
+local PLACE, substring = select(2, pcall(all_results, error, '')), string.sub
+
+local function attempt(...)
+    local is_done, result = pcall(all_results, ...)
+    if is_done then
+        return true, unpack(result, 1, result.n)
+    end
+    local has_place = type(result) == 'string' and substring(result, 1, #PLACE) == PLACE
+    return false, has_place and substring(result, #PLACE + 1) or result
+end
+
 -- As in Redis, a script also gets the error of a command as a text.
 local function caught(is_done, ...)
     if is_done then
@@ -313,19 +339,19 @@ local function caught(is_done, ...)
 end
 
 function globals.pcall(...)
-    return caught(pcall(...))
+    return caught(attempt(...))
 end
 
 local function handled(handler, is_done, ...)
     if is_done then
         return true, ...
     end
-    return false, shown((select(2, pcall(handler, shown((...))))))
+    return false, shown((select(2, attempt(handler, shown((...))))))
 end
 
 -- Lua would call the handler from within the check of the time, where no further checks happen.
 function globals.xpcall(call, handler)
-    return handled(handler, pcall(call))
+    return handled(handler, attempt(call))
 end
 
 -- Lua counts the results in 32 bits, which can overflow (CVE-2025-46817). It only gets indexes that are far from that.
@@ -386,17 +412,15 @@ function globals.setmetatable(content, meta)
     return setmetatable(content, meta)
 end
 
-setmetatable(globals, {
+local strict = {
     __index = function(_, name)
         error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     end,
-})
+}
+setmetatable(globals, strict)
 
-local environment = setmetatable({}, {
-    __index = globals,
-    __newindex = refuse,
-    __metatable = readonly({}),
-})
+local scope = { __index = globals, __newindex = refuse, __metatable = readonly({}) }
+local environment = setmetatable({}, scope)
 protected[environment] = true
 globals._G = environment
 
@@ -455,12 +479,97 @@ function globals.load(read, name)
     return globals.loadstring(text, name or '=(load)')
 end
 
-local function run(execute, keys, arguments, script)
-    command = execute
-    globals.KEYS, globals.ARGV = keys, arguments
-    local is_done, result = pcall(script)
+-- The functions of a library by their names in lower case. Set while its code runs.
+local registered
+
+local FLAGS = { 'no-writes', 'allow-oom', 'allow-stale', 'no-cluster', 'allow-cross-slot-keys' }
+local NAMED_ARGUMENTS = { function_name = 'string', description = 'string', callback = 'function', flags = 'table' }
+
+local function demand(is_true, reason)
+    if not is_true then
+        error(reason, 0)
+    end
+end
+
+-- The arguments of register_function, in either of its forms.
+local function named_arguments(...)
+    local count, first, second = select('#', ...), ...
+    if count == 2 then
+        demand(type(text_of(first)) == 'string', 'first argument to redis.register_function must be a string')
+        demand(type(second) == 'function', 'second argument to redis.register_function must be a function')
+        return { function_name = text_of(first), callback = second }
+    end
+    demand(count == 1, 'wrong number of arguments to redis.register_function')
+    demand(type(first) == 'table',
+        'calling redis.register_function with a single argument is only applicable to Lua table (representing named arguments).')
+    local named = {}
+    for key, value in pairs(first) do
+        key, value = tostring(key):lower(), text_of(value)
+        local wanted = NAMED_ARGUMENTS[key]
+        demand(wanted, 'unknown argument given to redis.register_function')
+        demand(key ~= 'flags' or type(value) == wanted,
+            'flags argument to redis.register_function must be a table representing function flags')
+        demand(type(value) == wanted, key .. ' argument given to redis.register_function must be a ' .. wanted)
+        named[key] = value
+    end
+    demand(named.function_name, 'redis.register_function must get a function name argument')
+    demand(named.callback, 'redis.register_function must get a callback argument')
+    return named
+end
+
+local function known_flags(given)
+    local unknown, known = {}, {}
+    for _, flag in ipairs(given) do
+        unknown[tostring(flag):lower()] = true
+    end
+    for _, flag in ipairs(FLAGS) do
+        known[#known + 1], unknown[flag] = unknown[flag] and flag, nil
+    end
+    demand(next(unknown) == nil, 'unknown flag given')
+    return known
+end
+
+-- The code of a library sees only this, so it registers the same functions on every node.
+local library_redis = {}
+for _, name in ipairs({ 'log', 'LOG_DEBUG', 'LOG_VERBOSE', 'LOG_NOTICE', 'LOG_WARNING', 'REDIS_VERSION', 'REDIS_VERSION_NUM' }) do
+    library_redis[name] = redis[name]
+end
+
+function library_redis.register_function(...)
+    demand(registered, 'redis.register_function can only be called on FUNCTION LOAD command')
+    local named = named_arguments(...)
+    local name, flags = named.function_name, known_flags(named.flags or {})
+    demand(name ~= '' and not find(name, '[^%w_]'),
+        'Library names can only contain letters, numbers, or underscores(_) and must be at least one character long')
+    demand(not registered[name:lower()], 'Function already exists in the library')
+    registered[name:lower()] = { name = name, callback = named.callback, description = named.description, flags = flags }
+end
+
+local library_globals = setmetatable({ redis = readonly(setmetatable(library_redis, strict)) }, strict)
+library_globals.server = library_globals.redis
+
+-- Code that is stopped cannot clean up. So `register` and `run` each begin by setting all that they depend on.
+local function register(library)
+    scope.__index, registered = library_globals, {}
+    local is_done, reason = pcall(first_result, library)
+    local functions = registered
+    registered = nil
+    demand(is_done, reason)
+    return functions
+end
+
+local function run(execute, keys, arguments, script, is_function)
+    command, scope.__index, registered = execute, globals, nil
+    local is_done, result
+    if is_function then
+        globals.KEYS, globals.ARGV = nil, nil
+        is_done, result = pcall(first_result, script, keys, arguments)
+    else
+        globals.KEYS, globals.ARGV = keys, arguments
+        is_done, result = pcall(first_result, script)
+    end
     command, globals.KEYS, globals.ARGV = nil, nil, nil
     return is_done, result
 end
 
-return globals.loadstring, run
+return globals.loadstring, run, register

@@ -5,6 +5,7 @@
 //! subscribers reports every second. Otherwise they are no longer counted.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use tokio::time::{Instant, timeout};
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::ports::ClientApi;
 
+use super::messages::{Kind, Topic, has_unnamed};
 use super::shared::{Shared, decode_texts, encode_texts};
 
 /// The first text of a report.
@@ -25,21 +27,20 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// So few subscriptions are always sent as a whole.
 const FEW: usize = 32;
 
-/// A channel, or a pattern if the flag is set.
-pub(super) type Topic = (bool, Bytes);
-
 #[derive(Default)]
 pub(crate) struct Census {
     others: Mutex<BTreeMap<u64, Table>>,
     /// The number of the last report. Held while one is sent.
     reported: tokio::sync::Mutex<u64>,
     pub(super) changed: Notify,
+    /// See [`has_unnamed`]. Commands look at this without the lock.
+    has_unnamed: AtomicBool,
 }
 
 struct Table {
     number: u64,
     renewed: Instant,
-    channels: HashMap<Bytes, u64>,
+    channels: HashMap<Topic, u64>,
     patterns: BTreeMap<Bytes, (Glob, u64)>,
 }
 
@@ -47,16 +48,21 @@ impl Census {
     fn with_tables<T>(&self, look: impl FnOnce(&BTreeMap<u64, Table>) -> T) -> T {
         let mut others = self.others.lock();
         others.retain(|_, table| table.renewed.elapsed() < 3 * REPORT_EVERY);
+        if self.has_unnamed.load(Ordering::SeqCst)
+            && !others.values().any(|table| has_unnamed(&table.channels))
+        {
+            self.has_unnamed.store(false, Ordering::SeqCst);
+        }
         look(&others)
     }
 
     /// How many deliveries a message to this channel would be.
-    pub(crate) fn count(&self, channel: &[u8]) -> u64 {
+    pub(crate) fn count(&self, channel: &Topic) -> u64 {
         let of_patterns = |table: &Table| -> u64 {
             table
                 .patterns
                 .values()
-                .filter(|(glob, _)| glob.matches(channel))
+                .filter(|(glob, _)| channel.0 == Kind::Channel && glob.matches(&channel.1))
                 .map(|(_, count)| count)
                 .sum()
         };
@@ -64,13 +70,14 @@ impl Census {
             + self.with_tables(|all| all.values().map(of_patterns).sum::<u64>())
     }
 
-    pub(super) fn of_channel(&self, channel: &[u8]) -> u64 {
+    pub(super) fn of_channel(&self, channel: &Topic) -> u64 {
         self.with_tables(|all| all.values().filter_map(|table| table.channels.get(channel)).sum())
     }
 
-    pub(super) fn channels(&self) -> BTreeSet<Bytes> {
+    pub(super) fn channels(&self, kind: Kind) -> BTreeSet<Bytes> {
         self.with_tables(|all| {
-            all.values().flat_map(|table| table.channels.keys().cloned()).collect()
+            let topics = all.values().flat_map(|table| table.channels.keys());
+            topics.filter(|it| it.0 == kind).map(|it| it.1.clone()).collect()
         })
     }
 
@@ -91,23 +98,38 @@ impl Census {
             || Table { number: 0, renewed, channels: HashMap::new(), patterns: BTreeMap::new() };
         let mut table =
             Table { number: numbered, renewed, ..if is_whole.is_empty() { known? } else { new() } };
-        for [is_pattern, name, count] in topics.as_chunks::<3>().0 {
+        for [kind, name, count] in topics.as_chunks::<3>().0 {
             let name = Bytes::copy_from_slice(name);
-            match (!is_pattern.is_empty(), number(count)?) {
-                (false, 0) => _ = table.channels.remove(&name),
-                (false, count) => _ = table.channels.insert(name, count),
+            let kind = *Kind::ALL.get(usize::from(*kind.first()?))?;
+            match (kind == Kind::Pattern, number(count)?) {
+                (false, 0) => _ = table.channels.remove(&(kind, name)),
+                (false, count) => _ = table.channels.insert((kind, name), count),
                 (true, 0) => _ = table.patterns.remove(&name),
                 (true, count) => {
                     _ = table.patterns.insert(name.clone(), (Glob::new(&name).ok()?, count));
                 }
             }
         }
+        self.has_unnamed.fetch_or(has_unnamed(&table.channels), Ordering::SeqCst);
         others.insert(node, table);
         Some(())
     }
 }
 
 impl Shared {
+    /// Whether a client of any node has subscribed to this topic without a name. Takes no lock if there are no such topics.
+    pub(crate) fn has_subscribers(&self, kind: Kind) -> bool {
+        let may_have = self.subscribers.has_unnamed.load(Ordering::SeqCst);
+        (may_have && self.subscribers.of_channel(&kind.unnamed()) > 0)
+            || self.has_remote_subscribers(kind)
+    }
+
+    /// The same for the other nodes alone.
+    pub(super) fn has_remote_subscribers(&self, kind: Kind) -> bool {
+        self.census.has_unnamed.load(Ordering::SeqCst)
+            && self.census.of_channel(&kind.unnamed()) > 0
+    }
+
     /// Tells the other nodes of the subscriptions that have changed. With `renews`, also if none has.
     pub(super) async fn report_subscriptions(&self, api: &dyn ClientApi, renews: bool) {
         let mut reported = self.census.reported.lock().await;
@@ -126,8 +148,8 @@ impl Shared {
                 reported.to_be_bytes().into(),
                 flag(is_whole),
             ];
-            for ((is_pattern, name), count) in self.subscribers.counts(changes.take()) {
-                texts.extend([flag(is_pattern), name.to_vec(), count.to_be_bytes().into()]);
+            for ((kind, name), count) in self.subscribers.counts(changes.take()) {
+                texts.extend([vec![kind as u8], name.to_vec(), count.to_be_bytes().into()]);
             }
             let answers = api.ask_all(encode_texts(&texts)).await;
             if is_whole || answers.iter().all(|answer| decode_texts(answer).is_empty()) {

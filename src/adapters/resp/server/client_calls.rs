@@ -48,6 +48,7 @@ impl Session {
                 self.reply.ok();
             }
             (b"INFO", []) => self.reply.verbatim(&(self.info.line() + "\n")),
+            (b"KILL", []) => return Err(unknown_subcommand("client", a[1])),
             (name @ (b"LIST" | b"KILL" | b"UNBLOCK"), options) => {
                 let Services { api, shared, .. } = &*self.services;
                 let mut lines = shared.clients.select(&a[1..], Some(self.info.id))?;
@@ -76,12 +77,11 @@ impl Session {
             (b"NO-EVICT" | b"NO-TOUCH", [mode]) if is(mode, "ON") || is(mode, "OFF") => {
                 self.reply.ok();
             }
-            (b"GETREDIR", []) => self.reply.integer(-1),
-            (b"TRACKING" | b"CACHING" | b"TRACKINGINFO", _) => {
-                return Err(CommandError::new(
-                    "ERR CLIENT TRACKING is not supported; see docs/redis.md",
-                ));
-            }
+            (b"NO-EVICT" | b"NO-TOUCH", [_]) => return Err(CommandError::SYNTAX),
+            (b"GETREDIR", []) => self.reply.integer(self.redirect()),
+            (b"TRACKING", [switch, options @ ..]) => self.set_tracking(switch, options).await?,
+            (b"CACHING", [choice]) => self.set_caching(choice)?,
+            (b"TRACKINGINFO", []) => self.tracking_info(),
             _ => return Err(unknown_subcommand("client", a[1])),
         }
         Ok(())
@@ -102,6 +102,9 @@ fn check_type(name: &[u8]) -> Result<&[u8], CommandError> {
 struct Filter<'a> {
     ids: Option<BTreeSet<i64>>,
     addr: Option<&'a [u8]>,
+    local_addr: Option<&'a [u8]>,
+    /// In seconds.
+    min_age: u64,
     kind: Option<&'a [u8]>,
     user: Option<&'a [u8]>,
     skipped: Option<u64>,
@@ -137,9 +140,20 @@ impl Clients {
                 for pair in options.chunks(2) {
                     let [option, value] = pair else { return Err(CommandError::SYNTAX) };
                     match option.to_ascii_uppercase().as_slice() {
-                        b"ID" => filter.ids = ids(&[value])?,
+                        b"ID" => {
+                            let id = integer(value).ok().filter(|id| *id > 0);
+                            let wrong = CommandError::new("ERR client-id should be greater than 0");
+                            filter.ids = Some([id.ok_or(wrong)?].into());
+                        }
+                        b"MAXAGE" => {
+                            let age = u64::try_from(integer(value)?).ok().filter(|age| *age > 0);
+                            let wrong = CommandError::new("ERR maxage should be greater than 0");
+                            filter.min_age = age.ok_or(wrong)?;
+                        }
+                        b"LADDR" => filter.local_addr = Some(value),
                         b"ADDR" => filter.addr = Some(value),
-                        b"SKIPME" => filter.skipped = me.filter(|_| is(value, "yes")),
+                        b"SKIPME" if is(value, "yes") => filter.skipped = me,
+                        b"SKIPME" if is(value, "no") => filter.skipped = None,
                         b"TYPE" => filter.kind = Some(check_type(value)?),
                         b"USER" => filter.user = Some(value),
                         _ => return Err(CommandError::SYNTAX),
@@ -150,9 +164,11 @@ impl Clients {
         }
         let is_wanted = |client: &Arc<ClientInfo>| {
             filter.ids.as_ref().is_none_or(|ids| ids.contains(&client.id.cast_signed()))
-                && filter.addr.is_none_or(|addr| client.addr.to_string().as_bytes() == addr)
+                && filter.addr.is_none_or(|addr| client.addr.as_bytes() == addr)
+                && filter.local_addr.is_none_or(|addr| client.local_addr.as_bytes() == addr)
+                && client.since.elapsed().as_secs() >= filter.min_age
                 && filter.kind.is_none_or(|kind| client.has_type(kind))
-                && filter.user.is_none_or(|user| client.texts.lock().user().as_bytes() == user)
+                && filter.user.is_none_or(|user| client.is_user(user))
                 && filter.skipped != Some(client.id)
                 && (unblocked_by.is_none() || client.is_blocked.load(Ordering::Relaxed))
         };
@@ -164,6 +180,7 @@ impl Clients {
                 client.unblock.notify_one();
             } else if is(name, "KILL") {
                 client.kill.cancel();
+                self.disconnect(client.id);
             }
         }
         Ok(lines)

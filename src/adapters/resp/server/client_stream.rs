@@ -29,6 +29,8 @@ pub(super) struct ClientStream<'a, S> {
     pub(super) input: BytesMut,
     /// The memory of the client's transaction, subscriptions and watched keys. It counts like input.
     pub(super) state_bytes: usize,
+    /// How many bytes have arrived since this was last reset.
+    pub(super) received_bytes: usize,
     /// The longest input that this buffer has held.
     peak_bytes: usize,
     memory: BodyMemory<'a>,
@@ -38,7 +40,7 @@ pub(super) struct ClientStream<'a, S> {
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> ClientStream<'a, S> {
     pub(super) fn new(stream: S, memory: BodyMemory<'a>) -> Self {
         let (input, reserved) = (BytesMut::new(), memory.take_nothing());
-        Self { stream, input, state_bytes: 0, peak_bytes: 0, memory, reserved }
+        Self { stream, input, state_bytes: 0, received_bytes: 0, peak_bytes: 0, memory, reserved }
     }
 
     /// Counts the input towards the limit for all clients. Fails if that is exceeded.
@@ -63,7 +65,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> ClientStream<'a, S> {
         if !is_reused && self.input.capacity() - self.input.len() < READ_BYTES / 4 {
             self.input.reserve(READ_BYTES);
         }
-        Ok(self.stream.read_buf(&mut self.input).await? > 0)
+        let bytes = self.stream.read_buf(&mut self.input).await?;
+        self.received_bytes += bytes;
+        Ok(bytes > 0)
     }
 
     /// Reads until the client has closed the connection, or until there is no room for more than `max_bytes` of input. Cancel

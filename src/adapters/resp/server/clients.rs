@@ -1,25 +1,27 @@
 //! `Clients`: the connections of this node, for `CLIENT LIST` and `CLIENT KILL`.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::messages::{Delivery, Mailbox};
+
 /// A connection, as others see it.
 #[derive(Debug)]
 pub(crate) struct ClientInfo {
     pub(crate) id: u64,
-    pub(crate) addr: SocketAddr,
-    pub(crate) local_addr: SocketAddr,
+    pub(crate) addr: String,
+    pub(crate) local_addr: String,
     pub(crate) since: Instant,
     pub(crate) db: AtomicU32,
     pub(crate) is_resp3: std::sync::atomic::AtomicBool,
     pub(crate) texts: Mutex<ClientTexts>,
+    pub(crate) mailbox: OnceLock<Mailbox>,
     /// Ends the connection.
     pub(crate) kill: CancellationToken,
     /// Ends a wait for other clients. The number says how: 1 as after the timeout, 2 with an error.
@@ -27,15 +29,25 @@ pub(crate) struct ClientInfo {
     pub(crate) unblocked_by: AtomicU32,
     pub(crate) is_blocked: std::sync::atomic::AtomicBool,
     pub(crate) is_subscribed: std::sync::atomic::AtomicBool,
+    pub(crate) has_ended: std::sync::atomic::AtomicBool,
 }
 
-/// What a client says of itself.
+/// What a client says of itself, and its state after its last command.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct ClientTexts {
     pub(crate) name: String,
     pub(crate) library: String,
     pub(crate) library_version: String,
     pub(crate) last_command: &'static str,
+    pub(crate) last_active: Option<Instant>,
+    /// The number of its channels, patterns and shard channels.
+    pub(crate) subscriptions: [usize; 3],
+    /// The number of commands in its transaction, and of the keys that it watches.
+    pub(crate) queued: Option<usize>,
+    pub(crate) watched: usize,
+    /// Set if it tracks keys.
+    pub(crate) redirect: Option<u64>,
+    pub(crate) is_monitor: bool,
     /// The name of its token.
     pub(crate) token: Option<String>,
 }
@@ -48,6 +60,23 @@ impl ClientTexts {
 }
 
 impl ClientInfo {
+    pub(super) fn is_gone(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_user(&self, name: &[u8]) -> bool {
+        self.texts.lock().user().as_bytes() == name
+    }
+
+    /// Hands something over, if the connection can pass it on. If its mailbox is full, it is closed.
+    pub(super) fn deliver(&self, delivery: Delivery) {
+        let can_push =
+            self.is_resp3.load(Ordering::Relaxed) || self.is_subscribed.load(Ordering::Relaxed);
+        if let Some(mailbox) = self.mailbox.get().filter(|_| can_push) {
+            mailbox.put(delivery, true);
+        }
+    }
+
     /// Whether it has this type, as `CLIENT LIST` and `CLIENT KILL` name it.
     pub(crate) fn has_type(&self, name: &[u8]) -> bool {
         name.eq_ignore_ascii_case(if self.is_subscribed.load(Ordering::Relaxed) {
@@ -66,14 +95,24 @@ impl ClientInfo {
         let age = self.since.elapsed().as_secs();
         let db = self.db.load(Ordering::Relaxed);
         let version = if self.is_resp3.load(Ordering::Relaxed) { 3 } else { 2 };
-        let states = [(&self.is_blocked, "b"), (&self.is_subscribed, "P")];
-        let state = states.iter().find(|(is_set, _)| is_set.load(Ordering::Relaxed));
-        let flags = state.map_or("N", |(_, flag)| flag);
+        let states = [
+            (texts.is_monitor, 'O'),
+            (self.is_subscribed.load(Ordering::Relaxed), 'P'),
+            (texts.queued.is_some(), 'x'),
+            (self.is_blocked.load(Ordering::Relaxed), 'b'),
+            (texts.redirect.is_some(), 't'),
+        ];
+        let flags: String = states.iter().filter(|it| it.0).map(|it| it.1).collect();
+        let flags = if flags.is_empty() { "N" } else { &flags };
+        let idle = texts.last_active.unwrap_or(self.since).elapsed().as_secs();
+        let ([channels, patterns, shards], watched) = (texts.subscriptions, texts.watched);
+        let multi = texts.queued.map_or(-1, usize::cast_signed);
+        let redirect = texts.redirect.map_or(-1, u64::cast_signed);
         let command = if last_command.is_empty() { "NULL" } else { last_command };
         format!(
-            "id={id} addr={addr} laddr={local_addr} fd=0 name={name} age={age} idle=0 flags={flags} db={db} sub=0 psub=0 \
-             ssub=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r \
-             cmd={command} user={user} redir=-1 resp={version} lib-name={library} lib-ver={library_version}"
+            "id={id} addr={addr} laddr={local_addr} fd=0 name={name} age={age} idle={idle} flags={flags} db={db} sub={channels} psub={patterns} \
+             ssub={shards} multi={multi} watch={watched} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r \
+             cmd={command} user={user} redir={redirect} resp={version} lib-name={library} lib-ver={library_version}"
         )
     }
 }
@@ -94,8 +133,8 @@ impl Clients {
     /// Adds a client. `close` ends its connection, and those of all others.
     pub(crate) fn connect(
         &self,
-        addr: SocketAddr,
-        local_addr: SocketAddr,
+        addr: String,
+        local_addr: String,
         close: &CancellationToken,
     ) -> Arc<ClientInfo> {
         let client = Arc::new(ClientInfo {
@@ -106,11 +145,13 @@ impl Clients {
             db: AtomicU32::new(0),
             is_resp3: false.into(),
             texts: Mutex::default(),
+            mailbox: OnceLock::new(),
             kill: close.child_token(),
             unblock: Notify::new(),
             unblocked_by: AtomicU32::new(0),
             is_blocked: false.into(),
             is_subscribed: false.into(),
+            has_ended: false.into(),
         });
         self.connected.lock().insert(client.id, Arc::clone(&client));
         client
@@ -124,7 +165,7 @@ impl Clients {
         self.connected.lock().values().cloned().collect()
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.connected.lock().len()
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<ClientInfo>> {
+        self.connected.lock().get(&id).cloned()
     }
 }

@@ -7,6 +7,7 @@ use std::future::pending;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -25,8 +26,9 @@ use crate::domain::MAX_VALUE_BYTES;
 use crate::ports::{ChangeWaiter, yield_to_ready_tasks};
 
 use super::client_stream::ClientStream;
+use super::messages::Kind;
 use super::session::{Flow, NO_PENDING_BYTES, Queued, ReplyMode, SENT_BYTES, Session};
-use super::waiting::{End, UNBLOCKED, awaited_keys, blocking_timeout};
+use super::waiting::{End, UNBLOCKED, blocking_timeout, with_last};
 
 /// How many commands are carried out together. No further one is added once they have this many bytes.
 const MAX_COMMANDS: usize = 1_000;
@@ -77,6 +79,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             since_yield += end;
             let has_received = !received.is_empty();
             if has_received {
+                let bytes = std::mem::take(&mut self.stream.received_bytes) as u64;
+                self.session.services.shared.stats.input_bytes.fetch_add(bytes, Ordering::Relaxed);
                 if self.session.check_token() == Flow::Close {
                     return self.end().await;
                 }
@@ -206,6 +210,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 continue;
             };
             let command = Command::find(name);
+            if let Some(command) = command
+                && self.session.services.shared.has_subscribers(Kind::Monitor)
+            {
+                Box::pin(self.session.show_to_monitors(command, &slices(buffer, &arguments))).await;
+            }
             if let Some(command) = command.filter(|command| self.session.is_data_command(command))
                 && own.is_none()
                 && (!command.has(Flags::BLOCKS)
@@ -226,7 +235,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
             let slices = slices(buffer, &arguments);
             if is_from_a_web_page(name) {
-                let client = self.session.info.addr;
+                let client = &self.session.info.addr;
                 tracing::warn!(%client, "HTTP request on the Redis port; connection closed");
                 self.session.reply.truncate(0);
                 return Ok(Flow::Close);
@@ -248,6 +257,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 },
                 None => self.session.handle(&slices).await,
             };
+            if let Some(tracking) = &mut self.session.tracking {
+                tracking.has_exception &=
+                    self.session.queued.is_some() || command.is_some_and(|it| it.name == "client");
+            }
             // What a channel sends always arrives.
             if !command.is_some_and(Command::is_about_channels) {
                 self.apply_reply_mode(begun);
@@ -314,11 +327,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
         };
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
-        let mut place = None;
+        let (mut place, mut last) = (None, Vec::new());
         loop {
-            let flow = self.session.handle(arguments).await;
+            let flow = self.session.handle(&with_last(arguments, &last)).await;
             self.session.is_waiting = false;
-            let has_found = !self.session.reply.is_nothing_from(0);
+            last = self.session.reply.take_retry().unwrap_or(last);
+            let has_found =
+                !self.session.reply.is_nothing_from(0) || timeout == Some(Duration::ZERO);
             if has_found && !self.session.is_subscribed() {
                 return Ok(flow);
             }
@@ -331,8 +346,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 return Ok(flow);
             }
             let (changes, _blocked) = place.get_or_insert_with(|| {
-                let keys = awaited_keys(command, arguments);
-                let keys = keys.filter_map(|name| self.session.key(name).ok()).collect();
+                let keys = self.session.awaited_keys(command, &with_last(arguments, &last));
                 (self.session.services.api.wait_for_change(keys), self.session.info.block())
             });
             match self.wait_for(changes.as_mut(), deadline).await? {
@@ -342,7 +356,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 }
                 End::Changed | End::Closed => return Ok(Flow::Close),
                 End::TimedOut => self.session.reply.append(reply),
-                End::Unblocked => self.session.reply.error(&UNBLOCKED),
+                End::Unblocked => self.session.fail_waiting(command, &UNBLOCKED),
             }
             return Ok(Flow::Continue);
         }
@@ -355,7 +369,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         changes: &mut dyn ChangeWaiter,
         deadline: Option<Instant>,
     ) -> io::Result<End> {
-        let (max_ahead, is_subscribed) = (self.max_ahead(), self.session.is_subscribed());
+        let (max_ahead, gets_messages) = (self.max_ahead(), self.session.gets_messages());
         loop {
             // In this order: a client that has gone must not take an element.
             let message = tokio::select! {
@@ -365,7 +379,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 end = self.session.info.unblocked() => return Ok(end),
                 () = changes.next() => return Ok(End::Changed),
                 () = reached(deadline) => return Ok(End::TimedOut),
-                Some(message) = self.session.inbox.1.recv(), if is_subscribed => message,
+                Some(message) = self.session.inbox.1.recv(), if gets_messages => message,
             };
             if self.session.add_message(&message) == Flow::Close {
                 return Ok(End::Closed);
@@ -377,12 +391,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Sends all replies.
     async fn send(&mut self) -> io::Result<()> {
         let max_ahead = self.max_ahead();
-        let is_subscribed = self.session.is_subscribed();
+        let is_subscribed = self.session.is_listening();
         self.session.reply.count_memory();
-        for piece in self.session.reply.pieces() {
+        let timeout = self.session.write_timeout;
+        let at_once = if timeout.is_some() { SENT_BYTES } else { usize::MAX };
+        for piece in self.session.reply.pieces().flat_map(|piece| piece.chunks(at_once)) {
+            let sent = &self.session.services.shared.stats.output_bytes;
+            sent.fetch_add(piece.len() as u64, Ordering::Relaxed);
+            let deadline = timeout.map(|timeout| Instant::now() + timeout);
             tokio::select! {
                 biased;
                 sent = self.stream.send(piece, max_ahead) => sent?,
+                () = reached(deadline) => return Err(io::ErrorKind::TimedOut.into()),
                 // Its messages must not stay in memory.
                 () = self.session.info.kill.cancelled(), if is_subscribed => {
                     return Err(io::ErrorKind::ConnectionAborted.into());
@@ -411,7 +431,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             None
         };
         let deadline = limit.map(|limit| Instant::now() + limit);
-        let is_subscribed = self.session.is_subscribed();
+        let gets_messages = self.session.gets_messages();
         tokio::select! {
             biased;
             read = self.stream.read() => {
@@ -423,7 +443,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 Ok(is_open)
             }
             () = &mut self.killed => Ok(false),
-            Some(message) = self.session.inbox.1.recv(), if is_subscribed => {
+            Some(message) = self.session.inbox.1.recv(), if gets_messages => {
                 Ok(self.session.add_message(&message) == Flow::Continue)
             }
             () = reached(deadline) => Ok(false),

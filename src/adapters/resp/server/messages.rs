@@ -4,7 +4,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -14,8 +14,10 @@ use tokio_util::sync::CancellationToken;
 use crate::adapters::clients::reply_budget::{ReplyBudget, Reservation, UNCOUNTED_BYTES};
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
+use crate::domain::Access;
 
-use super::census::Topic;
+/// The channel on which clients of RESP2 get invalidations.
+pub(crate) const INVALIDATIONS: &[u8] = b"__redis__:invalidate";
 
 /// The memory of the messages that may wait for a client. One that reads more slowly is disconnected.
 const MAX_WAITING_BYTES: usize = 32 << 20;
@@ -26,11 +28,53 @@ const MAX_NAME_BYTES: usize = 1_024;
 /// How much memory the patterns of all clients may take. Each message is compared with all of them.
 const MAX_PATTERN_BYTES: usize = 16 << 20;
 
+/// What a client can subscribe to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Kind {
+    Channel,
+    Pattern,
+    Shard,
+    /// The commands of all clients. It has no name.
+    Monitor,
+    /// Has no name and no messages. It tells the home node that a client tracks keys with `BCAST`.
+    Broadcast,
+}
+
+/// A kind and a name.
+pub(crate) type Topic = (Kind, Bytes);
+
+impl Kind {
+    /// In the order of their numbers between nodes.
+    pub(super) const ALL: [Self; 5] =
+        [Self::Channel, Self::Pattern, Self::Shard, Self::Monitor, Self::Broadcast];
+
+    pub(super) const fn unnamed(self) -> Topic {
+        (self, Bytes::new())
+    }
+}
+
+/// Whether any of these topics is one without a name.
+pub(super) fn has_unnamed<T>(topics: &HashMap<Topic, T>) -> bool {
+    [Kind::Monitor, Kind::Broadcast].iter().any(|kind| topics.contains_key(&kind.unnamed()))
+}
+
 /// A message of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Message {
+    pub(crate) kind: Kind,
     pub(crate) channel: Bytes,
     pub(crate) text: Bytes,
+}
+
+impl Message {
+    /// The name that a token has to cover: the key of a keyspace event, or else the channel.
+    fn subject(&self) -> &[u8] {
+        if self.channel.starts_with(b"__keyevent@") {
+            return &self.text;
+        }
+        let rest = self.channel.strip_prefix(b"__keyspace@");
+        rest.and_then(|rest| rest.splitn(2, |byte| *byte == b':').nth(1)).unwrap_or(&self.channel)
+    }
 }
 
 /// Fails if a channel or a pattern is too long.
@@ -41,40 +85,90 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), CommandError> {
     Err(format!("ERR a channel or pattern can have at most {MAX_NAME_BYTES} bytes").into())
 }
 
-/// A message on its way to a client, with the pattern to which the client has subscribed, if it is one.
+/// Something on its way to a client that is no reply.
 #[derive(Debug, Clone)]
-pub(crate) struct Delivery {
-    pattern: Option<Bytes>,
-    message: Message,
+pub(crate) enum Delivery {
+    /// With the pattern to which the client has subscribed, if it is one.
+    Message(Option<Bytes>, Message),
+    /// The names of keys that have changed. Without names, all may have.
+    Invalidation(Vec<Bytes>),
+    /// The client with this id should get the invalidations, but is gone.
+    BrokenRedirect(u64),
 }
 
 impl Delivery {
-    pub(crate) fn push(&self, reply: &mut Reply) {
-        let Self { pattern, message } = self;
-        match pattern {
-            None => {
-                reply.push(3);
-                reply.short_bulk("message");
+    /// Writes as much of it as the token allows. RESP2 has no form for it, unless the client is subscribed.
+    pub(crate) fn push(&self, reply: &mut Reply, access: &Access, is_subscribed: bool) {
+        match self {
+            Self::Message(_, Message { kind: Kind::Monitor, text, .. }) => {
+                reply.simple(&String::from_utf8_lossy(text));
             }
-            Some(pattern) => {
-                reply.push(4);
-                reply.short_bulk("pmessage");
-                reply.short_bulk(pattern);
+            _ if !reply.is_resp3 && !is_subscribed => {}
+            Self::Message(pattern, message) if access.covers_name(message.subject()) => {
+                if let Some(pattern) = pattern {
+                    reply.push(4);
+                    reply.short_bulk("pmessage");
+                    reply.short_bulk(pattern);
+                } else {
+                    reply.push(3);
+                    reply.short_bulk(if message.kind == Kind::Shard {
+                        "smessage"
+                    } else {
+                        "message"
+                    });
+                }
+                reply.short_bulk(&message.channel);
+                reply.shared_bulk(&message.text);
             }
+            Self::Invalidation(all) => {
+                let names: Vec<_> = all.iter().filter(|name| access.covers_name(name)).collect();
+                if all.is_empty() || !names.is_empty() {
+                    push_invalidation(reply, &names);
+                }
+            }
+            Self::BrokenRedirect(id) if reply.is_resp3 => {
+                reply.push(2);
+                reply.short_bulk("tracking-redir-broken");
+                reply.integer(id.cast_signed());
+            }
+            Self::Message(..) | Self::BrokenRedirect(_) => {}
         }
-        reply.short_bulk(&message.channel);
-        reply.shared_bulk(&message.text);
     }
 
     /// The memory that it takes while it waits.
     fn bytes(&self) -> usize {
-        size_of::<Self>() + self.message.channel.len() + self.message.text.len()
+        size_of::<Self>()
+            + match self {
+                Self::Message(_, message) => message.channel.len() + message.text.len(),
+                Self::Invalidation(names) => {
+                    names.iter().map(|it| size_of::<Bytes>() + it.len()).sum()
+                }
+                Self::BrokenRedirect(_) => 0,
+            }
     }
 
     /// The part of that which counts for each client. A long text counts once for all.
     fn own_bytes(&self) -> usize {
-        let text = self.message.text.len();
+        let text = if let Self::Message(_, message) = self { message.text.len() } else { 0 };
         self.bytes() - if text > UNCOUNTED_BYTES { text } else { 0 }
+    }
+}
+
+fn push_invalidation(reply: &mut Reply, names: &[&Bytes]) {
+    if reply.is_resp3 {
+        reply.push(2);
+        reply.short_bulk("invalidate");
+    } else {
+        reply.push(3);
+        reply.short_bulk("message");
+        reply.short_bulk(INVALIDATIONS);
+    }
+    if names.is_empty() {
+        return reply.null();
+    }
+    reply.array(names.len());
+    for name in names {
+        reply.short_bulk(name);
     }
 }
 
@@ -107,7 +201,7 @@ impl Mailbox {
     }
 
     /// Returns whether there was room. If the budget for replies is used up, only a client that is not behind has room.
-    fn put(&self, delivery: Delivery, is_in_budget: bool) -> bool {
+    pub(super) fn put(&self, delivery: Delivery, is_in_budget: bool) -> bool {
         let waiting = self.state.waiting_bytes.fetch_add(delivery.bytes(), Ordering::Relaxed);
         let (own_bytes, reservation) = &mut *self.state.own.lock();
         *own_bytes += delivery.own_bytes();
@@ -134,11 +228,15 @@ type Receivers = BTreeMap<u64, Mailbox>;
 
 /// Who has subscribed to what on this node. Clients have numbers.
 #[derive(Debug, Default)]
-pub(crate) struct Subscribers(Mutex<Subscriptions>);
+pub(crate) struct Subscribers {
+    all: Mutex<Subscriptions>,
+    /// See [`has_unnamed`]. Commands look at this without the lock.
+    pub(super) has_unnamed: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 struct Subscriptions {
-    channels: HashMap<Bytes, Receivers>,
+    channels: HashMap<Topic, Receivers>,
     patterns: BTreeMap<Bytes, (Glob, Receivers)>,
     /// The memory of the patterns.
     pattern_bytes: usize,
@@ -147,10 +245,11 @@ struct Subscriptions {
 }
 
 impl Subscribers {
-    pub(crate) fn add_channel(&self, name: Bytes, client: u64, to: Mailbox) {
-        let mut all = self.0.lock();
-        all.changed.insert((false, name.clone()));
-        all.channels.entry(name).or_default().insert(client, to);
+    pub(crate) fn add_channel(&self, topic: Topic, client: u64, to: Mailbox) {
+        let mut all = self.all.lock();
+        all.changed.insert(topic.clone());
+        all.channels.entry(topic).or_default().insert(client, to);
+        self.has_unnamed.store(has_unnamed(&all.channels), Ordering::SeqCst);
     }
 
     /// Subscribes a client to all of these patterns, or to none.
@@ -160,7 +259,7 @@ impl Subscribers {
         client: u64,
         to: &Mailbox,
     ) -> Result<(), CommandError> {
-        let mut all = self.0.lock();
+        let mut all = self.all.lock();
         let (mut new, mut bytes) = (BTreeMap::new(), all.pattern_bytes);
         for name in names.iter().filter(|name| !all.patterns.contains_key(*name)) {
             if let Entry::Vacant(entry) = new.entry(name.clone()) {
@@ -175,7 +274,7 @@ impl Subscribers {
         all.pattern_bytes = bytes;
         all.patterns.extend(new);
         for name in names {
-            all.changed.insert((true, name.clone()));
+            all.changed.insert((Kind::Pattern, name.clone()));
             if let Some((_, receivers)) = all.patterns.get_mut(name) {
                 receivers.insert(client, to.clone());
             }
@@ -183,27 +282,29 @@ impl Subscribers {
         Ok(())
     }
 
-    pub(crate) fn remove(&self, name: &Bytes, is_pattern: bool, client: u64) {
-        let mut all = self.0.lock();
-        all.changed.insert((is_pattern, name.clone()));
+    pub(crate) fn remove(&self, topic: &Topic, client: u64) {
+        let (kind, name) = topic;
+        let mut all = self.all.lock();
+        all.changed.insert(topic.clone());
         let left = |receivers: &mut Receivers| {
             receivers.remove(&client);
             receivers.is_empty()
         };
-        if is_pattern {
+        if *kind == Kind::Pattern {
             if all.patterns.get_mut(name).is_some_and(|(_, receivers)| left(receivers))
                 && let Some((glob, _)) = all.patterns.remove(name)
             {
                 all.pattern_bytes -= glob.memory_bytes();
             }
-        } else if all.channels.get_mut(name).is_some_and(left) {
-            all.channels.remove(name);
+        } else if all.channels.get_mut(topic).is_some_and(left) {
+            all.channels.remove(topic);
+            self.has_unnamed.store(has_unnamed(&all.channels), Ordering::SeqCst);
         }
     }
 
     /// How many deliveries a message to this channel would be.
-    pub(crate) fn count(&self, channel: &[u8]) -> u64 {
-        self.0.lock().receivers(channel).map(|(_, receivers)| receivers.len() as u64).sum()
+    pub(crate) fn count(&self, channel: &Topic) -> u64 {
+        self.all.lock().receivers(channel).map(|(_, receivers)| receivers.len() as u64).sum()
     }
 
     /// Hands a message over. Returns how many deliveries there were. A client whose mailbox is full is disconnected.
@@ -213,9 +314,10 @@ impl Subscribers {
         reservation.set(message.text.len());
         let message = Message { text: reservation.attach(message.text), ..message };
         let mut count = 0;
-        for (pattern, receivers) in self.0.lock().receivers(&message.channel) {
+        let topic = (message.kind, message.channel.clone());
+        for (pattern, receivers) in self.all.lock().receivers(&topic) {
             for receiver in receivers.values() {
-                let delivery = Delivery { pattern: pattern.cloned(), message: message.clone() };
+                let delivery = Delivery::Message(pattern.cloned(), message.clone());
                 count += u64::from(receiver.put(delivery, is_in_budget));
             }
         }
@@ -224,23 +326,20 @@ impl Subscribers {
 
     /// Takes out what has changed. Also returns how many channels and patterns there are.
     pub(super) fn take_changes(&self) -> (BTreeSet<Topic>, usize) {
-        let mut all = self.0.lock();
+        let mut all = self.all.lock();
         (std::mem::take(&mut all.changed), all.channels.len() + all.patterns.len())
     }
 
     /// The number of subscribers of these topics, or of all.
     pub(super) fn counts(&self, topics: Option<BTreeSet<Topic>>) -> Vec<(Topic, u64)> {
-        let all = self.0.lock();
+        let all = self.all.lock();
         let topics = topics.unwrap_or_else(|| {
-            let channels = all.channels.keys().map(|name| (false, name.clone()));
-            channels.chain(all.patterns.keys().map(|name| (true, name.clone()))).collect()
+            let channels = all.channels.keys().cloned();
+            channels.chain(all.patterns.keys().map(|name| (Kind::Pattern, name.clone()))).collect()
         });
-        let receivers = |(is_pattern, name): &Topic| {
-            if *is_pattern {
-                all.patterns.get(name).map(|it| &it.1)
-            } else {
-                all.channels.get(name)
-            }
+        let receivers = |topic: &Topic| match topic {
+            (Kind::Pattern, name) => all.patterns.get(name).map(|it| &it.1),
+            _ => all.channels.get(topic),
         };
         topics
             .into_iter()
@@ -249,25 +348,26 @@ impl Subscribers {
     }
 
     /// The channels with subscribers.
-    pub(crate) fn channels(&self) -> Vec<Bytes> {
-        self.0.lock().channels.keys().cloned().collect()
+    pub(crate) fn channels(&self, kind: Kind) -> Vec<Bytes> {
+        self.all.lock().channels.keys().filter(|it| it.0 == kind).map(|it| it.1.clone()).collect()
     }
 
     /// The number of clients that have subscribed to exactly this channel.
-    pub(crate) fn of_channel(&self, channel: &[u8]) -> usize {
-        self.0.lock().channels.get(channel).map_or(0, BTreeMap::len)
+    pub(crate) fn of_channel(&self, channel: &Topic) -> usize {
+        self.all.lock().channels.get(channel).map_or(0, BTreeMap::len)
     }
 
     pub(crate) fn patterns(&self) -> Vec<Bytes> {
-        self.0.lock().patterns.keys().cloned().collect()
+        self.all.lock().patterns.keys().cloned().collect()
     }
 }
 
 impl Subscriptions {
     /// Who gets a message to this channel, each with the pattern that it matches, if any.
-    fn receivers(&self, channel: &[u8]) -> impl Iterator<Item = (Option<&Bytes>, &Receivers)> {
+    fn receivers(&self, channel: &Topic) -> impl Iterator<Item = (Option<&Bytes>, &Receivers)> {
         let direct = self.channels.get(channel).map(|receivers| (None, receivers));
-        let matching = self.patterns.iter().filter(|(_, (glob, _))| glob.matches(channel));
+        let patterns = self.patterns.iter().take_while(|_| channel.0 == Kind::Channel);
+        let matching = patterns.filter(|(_, (glob, _))| glob.matches(&channel.1));
         direct.into_iter().chain(matching.map(|(name, (_, receivers))| (Some(name), receivers)))
     }
 }
@@ -275,6 +375,10 @@ impl Subscriptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn news() -> Topic {
+        (Kind::Channel, "news".into())
+    }
 
     fn budget(max: usize) -> ReplyBudget {
         let budget = ReplyBudget::default();
@@ -285,24 +389,24 @@ mod tests {
     #[test]
     fn a_message_reaches_who_has_subscribed_to_its_channel_or_a_pattern() {
         let (subscribers, budget) = (Subscribers::default(), budget(1 << 20));
-        let message = Message { channel: "news".into(), text: "x".into() };
+        let message = Message { kind: Kind::Channel, channel: "news".into(), text: "x".into() };
         let (to, mut from) = Mailbox::new(&budget, CancellationToken::new());
-        subscribers.add_channel("news".into(), 1, to.clone());
+        subscribers.add_channel(news(), 1, to.clone());
         subscribers.add_patterns(&["n*".into(), "old*".into()], 1, &to).unwrap();
-        assert_eq!((subscribers.count(b"news"), subscribers.deliver(message, &budget)), (2, 2));
+        assert_eq!((subscribers.count(&news()), subscribers.deliver(message, &budget)), (2, 2));
         let mut reply = Reply::new(&budget, false);
-        from.try_recv().unwrap().push(&mut reply);
-        from.try_recv().unwrap().push(&mut reply);
+        from.try_recv().unwrap().push(&mut reply, &Access::EVERYTHING, true);
+        from.try_recv().unwrap().push(&mut reply, &Access::EVERYTHING, true);
         let text = String::from_utf8(reply.bytes).unwrap();
         assert_eq!(
             text,
             "*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$1\r\nx\r\n*4\r\n$8\r\npmessage\r\n$2\r\nn*\r\n$4\r\nnews\r\n$1\r\nx\r\n"
         );
-        subscribers.remove(&"news".into(), false, 1);
+        subscribers.remove(&news(), 1);
         assert_eq!(
             (
-                subscribers.count(b"news"),
-                subscribers.channels().len(),
+                subscribers.count(&news()),
+                subscribers.channels(Kind::Channel).len(),
                 subscribers.patterns().len()
             ),
             (1, 0, 2)
@@ -317,8 +421,12 @@ mod tests {
             let (subscribers, budget) = (Subscribers::default(), budget(max));
             let close = CancellationToken::new();
             let (to, from) = Mailbox::new(&budget, close.clone());
-            subscribers.add_channel("news".into(), 1, to);
-            let message = Message { channel: "news".into(), text: vec![0; text_bytes].into() };
+            subscribers.add_channel(news(), 1, to);
+            let message = Message {
+                kind: Kind::Channel,
+                channel: "news".into(),
+                text: vec![0; text_bytes].into(),
+            };
             let delivered: u64 =
                 (0..100).map(|_| subscribers.deliver(message.clone(), &budget)).sum();
             assert_eq!((delivered, close.is_cancelled()), (expected, true));
@@ -337,7 +445,7 @@ mod tests {
         for some in names.chunks(2_500) {
             subscribers.add_patterns(some, 1, &to).unwrap();
             for name in some {
-                subscribers.remove(name, true, 1);
+                subscribers.remove(&(Kind::Pattern, name.clone()), 1);
             }
         }
     }

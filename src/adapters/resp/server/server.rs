@@ -1,13 +1,14 @@
 //! Accepts connections until the server is stopped.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::future::{Either, OptionFuture};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
@@ -22,6 +23,7 @@ use crate::ports::{Authenticator, ClientApi};
 use super::connection::serve_connection;
 use super::session::{Services, Session};
 use super::shared::RedisPrograms;
+use super::unix_socket::UnixSocket;
 
 /// The pause after an error of the listener, such as too many open files.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -43,7 +45,7 @@ impl RedisSecurity {
     }
 }
 
-/// Serves clients of Redis on this listener until [`Shutdown::stop`]. Then new connections are refused, and open ones are closed
+/// Serves clients of Redis on these listeners until [`Shutdown::stop`]. Then new connections are refused, and open ones are closed
 /// after the commands that have arrived, for at most [`ClientOptions::drain`](crate::adapters::http::ClientOptions::drain).
 ///
 /// `programs` must be those that the node runs. Cancel safety: dropping the future closes the listener and every connection.
@@ -51,16 +53,18 @@ impl RedisSecurity {
 /// # Errors
 /// If the listener does not work.
 pub async fn serve(
-    listener: TcpListener,
+    tcp: Option<TcpListener>,
+    unix: Option<UnixSocket>,
     api: Arc<dyn ClientApi>,
     programs: RedisPrograms,
     options: LiveOptions,
     security: RedisSecurity,
     shutdown: Shutdown,
 ) -> io::Result<()> {
-    let port = listener.local_addr()?.port();
-    let listener = tokio::net::TcpListener::from_std(listener)?;
+    let port = tcp.as_ref().map(TcpListener::local_addr).transpose()?.map_or(0, |it| it.port());
+    let tcp = tcp.map(tokio::net::TcpListener::from_std).transpose()?;
     let metrics = options.metrics(&shutdown);
+    metrics.commands.get_or_init(|| Arc::clone(&programs.0.stats.commands));
     let outgoing = Outgoing::new(options.initial().batch_responses);
     let _sending = outgoing.start();
     let services = Arc::new(Services {
@@ -70,17 +74,21 @@ pub async fn serve(
         metrics,
         access: security.access,
         port,
+        socket: unix.as_ref().map(|it| it.path.display().to_string()).unwrap_or_default(),
         since: Instant::now(),
     });
     let connections = TaskTracker::new();
     let accepting = async {
         loop {
+            let by_tcp = OptionFuture::from(tcp.as_ref().map(tokio::net::TcpListener::accept));
+            let by_unix = OptionFuture::from(unix.as_ref().map(|it| it.listener.accept()));
             let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
+                Some(accepted) = by_tcp => accepted.map(|(stream, _)| Either::Left(stream)),
+                Some(accepted) = by_unix => accepted.map(|(stream, _)| Either::Right(stream)),
                 () = shutdown.refuse.cancelled() => return,
             };
             let stream = match accepted {
-                Ok((stream, _)) => stream,
+                Ok(stream) => stream,
                 Err(error) => {
                     services.metrics.connections.report_failure(&error);
                     sleep(PAUSE).await;
@@ -95,19 +103,28 @@ pub async fn serve(
                 shutdown.clone(),
             );
             connections.spawn(async move {
-                if let Err(error) = serve_client(stream, services, outgoing, tls, shutdown).await {
+                let served = match stream {
+                    Either::Left(stream) => {
+                        serve_client(stream, services, outgoing, tls, shutdown).await
+                    }
+                    Either::Right(stream) => serve_local_client(stream, services, shutdown).await,
+                };
+                if let Err(error) = served {
                     tracing::debug!(%error, "connection of a Redis client ended");
                 }
             });
         }
     };
+    let mut forwarding = Box::pin(services.shared.trackers.keep_forwarding(services.api.as_ref()));
     tokio::select! {
         () = accepting => {}
         () = services.shared.keep_reporting(services.api.as_ref()) => {}
+        () = &mut forwarding => {}
+        () = services.shared.stats.keep_sampling(services.api.as_ref()) => {}
         never = outgoing.watch() => match never {},
     }
-    drop(listener);
-    shutdown.close.cancelled().await;
+    drop((tcp, unix));
+    shutdown.close.run_until_cancelled(forwarding).await;
     connections.close();
     timeout(services.options.initial().drain, connections.wait()).await.ok();
     Ok(())
@@ -131,10 +148,11 @@ pub async fn serve_stream(
         options,
         access: AccessControl::default(),
         port: 0,
+        socket: String::new(),
         since: Instant::now(),
     });
-    let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let info = services.shared.clients.connect(nowhere, nowhere, &shutdown.close);
+    let nowhere = "127.0.0.1:0";
+    let info = services.shared.clients.connect(nowhere.into(), nowhere.into(), &shutdown.close);
     serve_connection(stream, Session::new(services, info)).await
 }
 
@@ -149,12 +167,29 @@ async fn serve_client(
     let options = &services.options;
     let (max, write_timeout) = (options.max_connections(), options.initial().write_timeout);
     let _counted = services.metrics.connections.accept(&stream, max, write_timeout)?;
-    let info =
-        services.shared.clients.connect(stream.peer_addr()?, stream.local_addr()?, &shutdown.close);
+    let info = services.shared.clients.connect(
+        stream.peer_addr()?.to_string(),
+        stream.local_addr()?.to_string(),
+        &shutdown.close,
+    );
     let session = Session::new(Arc::clone(&services), info);
     let socket = Socket::new(stream, outgoing);
     let Some(tls) = tls else { return serve_connection(socket, session).await };
     let handshake = TlsAcceptor::from(tls.load_full()).accept(socket);
     let stream = timeout(options.initial().header_read_timeout, handshake).await??;
+    serve_connection(stream, session).await
+}
+
+/// Serves one client of the Unix socket. That never has TLS.
+async fn serve_local_client(
+    stream: UnixStream,
+    services: Arc<Services>,
+    shutdown: Shutdown,
+) -> io::Result<()> {
+    let _counted = services.metrics.connections.count(services.options.max_connections())?;
+    let addr = format!("{}:0", services.socket);
+    let info = services.shared.clients.connect(addr.clone(), addr, &shutdown.close);
+    let mut session = Session::new(Arc::clone(&services), info);
+    session.write_timeout = Some(services.options.initial().write_timeout);
     serve_connection(stream, session).await
 }

@@ -1,12 +1,12 @@
 //! `Session`: the state of a connection, and how its commands are carried out.
 
-use std::collections::BTreeSet;
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -18,18 +18,23 @@ use crate::adapters::clients::reply_budget::UNCOUNTED_BYTES;
 use crate::adapters::clients::slow_log::RequestDetails;
 use crate::adapters::resp::commands::batch::{Batch, Caller, code, outcome_of};
 use crate::adapters::resp::commands::command::{Command, Flags, Run, SessionCall};
-use crate::adapters::resp::commands::context::{check_arity, refused};
+use crate::adapters::resp::commands::context::{check_arity, is, refused};
 use crate::adapters::resp::commands::databases;
 use crate::adapters::resp::commands::permissions::check_access;
+use crate::adapters::resp::commands::report::Report;
+use crate::adapters::resp::commands::subcommands::{push_help, subcommands};
 use crate::adapters::resp::commands::watched::WatchedKeys;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::domain::{Access, Key};
-use crate::ports::{ClientApi, ProgramAnswer, RequestOptions, Verdict};
+use crate::ports::{
+    ClientApi, Invalidation, Program, ProgramAnswer, RequestOptions, Transaction, Verdict,
+};
 
 use super::client_stream;
 use super::clients::ClientInfo;
-use super::messages::{Delivery, Mailbox};
+use super::messages::{Delivery, Kind, Mailbox};
 use super::shared::Shared;
+use super::tracking::Tracking;
 
 /// Replies are sent when they have this length, even if more commands or messages wait.
 pub(super) const SENT_BYTES: usize = 256 * 1_024;
@@ -49,6 +54,8 @@ pub(crate) struct Services {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) access: AccessControl,
     pub(crate) port: u16,
+    /// The path of the Unix socket. Empty if there is none.
+    pub(crate) socket: String,
     pub(crate) since: Instant,
 }
 
@@ -76,6 +83,24 @@ pub(crate) struct Queued {
     pub(crate) has_failed: bool,
 }
 
+/// A program that only reads, and never leaves this node.
+struct Local<F>(F);
+
+impl<F: Fn(&mut dyn Transaction) -> Vec<u8> + Send + Sync + 'static> Program for Local<F> {
+    fn run(&self, data: &mut dyn Transaction) -> Vec<u8> {
+        self.0(data)
+    }
+
+    fn writes(&self) -> bool {
+        false
+    }
+
+    fn encode(&self) -> Bytes {
+        Bytes::new()
+    }
+}
+
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct Session {
     pub(crate) services: Arc<Services>,
     pub(crate) info: Arc<ClientInfo>,
@@ -88,8 +113,13 @@ pub(crate) struct Session {
     pub(crate) reply_mode: ReplyMode,
     pub(crate) queued: Option<Queued>,
     pub(crate) watched: WatchedKeys,
-    pub(crate) channels: BTreeSet<Bytes>,
-    pub(crate) patterns: BTreeSet<Bytes>,
+    /// The names to which it has subscribed. No set is empty.
+    pub(crate) topics: BTreeMap<Kind, BTreeSet<Bytes>>,
+    pub(crate) tracking: Option<Tracking>,
+    /// Whether the reply to `EXEC` is being written. No message may get into it.
+    pub(crate) is_in_exec: bool,
+    /// How long the client may stop reading, unless the kernel enforces that.
+    pub(crate) write_timeout: Option<Duration>,
     /// The memory that the channels and patterns take.
     pub(crate) subscribed_bytes: usize,
     pub(crate) inbox: (Mailbox, mpsc::Receiver<Delivery>),
@@ -103,10 +133,13 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(services: Arc<Services>, info: Arc<ClientInfo>) -> Self {
+        let inbox = Mailbox::new(&services.shared.reply_budget, info.kill.clone());
+        info.mailbox.get_or_init(|| inbox.0.clone());
+        services.shared.stats.connections.fetch_add(1, Ordering::Relaxed);
         Self {
             client: services.access.without_token(),
             reply: Reply::new(&services.shared.reply_budget, false),
-            inbox: Mailbox::new(&services.shared.reply_budget, info.kill.clone()),
+            inbox,
             reads_locally: services.options.initial().local_reads,
             services,
             info,
@@ -115,8 +148,10 @@ impl Session {
             reply_mode: ReplyMode::On,
             queued: None,
             watched: WatchedKeys::new(),
-            channels: BTreeSet::new(),
-            patterns: BTreeSet::new(),
+            topics: BTreeMap::new(),
+            tracking: None,
+            is_in_exec: false,
+            write_timeout: None,
             subscribed_bytes: 0,
             has_lost_subscriptions: false,
             is_waiting: false,
@@ -132,12 +167,23 @@ impl Session {
             db: self.db,
             is_resp3: self.reply.is_resp3,
             is_waiting: self.is_waiting,
+            tracks: self.tracking.as_ref().map(Tracking::tracks).unwrap_or_default(),
             access: self.access(),
         }
     }
 
     pub(crate) fn is_subscribed(&self) -> bool {
-        !self.channels.is_empty() || !self.patterns.is_empty()
+        self.topics.first_key_value().is_some_and(|(kind, _)| *kind <= Kind::Shard)
+    }
+
+    /// Whether it has asked for messages of any kind.
+    pub(crate) fn is_listening(&self) -> bool {
+        !self.topics.is_empty() || self.tracking.is_some()
+    }
+
+    /// Whether it can get any. With RESP3, another client can redirect its invalidations here.
+    pub(crate) fn gets_messages(&self) -> bool {
+        self.reply.is_resp3 || !self.topics.is_empty()
     }
 
     /// The memory of its transaction, subscriptions and watched keys. It counts towards `max_pending_bytes`.
@@ -162,6 +208,7 @@ impl Session {
             && self.queued.is_none()
             && self.client.is_some()
             && self.reply_mode == ReplyMode::On
+            && self.tracking.as_ref().is_none_or(|tracking| !tracking.has_exception)
             && (self.reply.is_resp3 || !self.is_subscribed())
     }
 
@@ -172,6 +219,10 @@ impl Session {
         let commands = &batch.commands;
         let is_transaction = batch.watched.is_some();
         let replies = if is_transaction { 1 } else { commands.len() };
+        if batch.caller.tracks.writes && batch.writes() {
+            self.services.shared.trackers.hold(self.info.id);
+        }
+        let first_reply = self.reply.bytes.len();
         let result = self.ask(Arc::clone(&batch)).await;
         let details = match &result {
             Ok(ProgramAnswer { wait_times, .. }) => {
@@ -190,18 +241,68 @@ impl Session {
                 "BUSY the reply was dropped, because other replies use up max_reply_memory; a write may have taken effect",
             ))
         });
-        let outcomes = outcomes.unwrap_or_else(|error| {
+        let (mut report, outcomes) = outcomes.unwrap_or_else(|error| {
             (0..replies).for_each(|_| self.reply.error(&error));
-            if is_partial { Vec::new() } else { vec![outcome_of(&error); commands.len()] }
+            let errors = (0..replies).map(|place| (place, error.0.to_string())).collect();
+            let outcomes =
+                if is_partial { Vec::new() } else { vec![outcome_of(&error); commands.len()] };
+            (Report { errors, ..Report::default() }, outcomes)
         });
+        if !report.deferred.is_empty() {
+            self.run_deferred(&batch, &mut report, first_reply).await;
+        }
         let rest = batch.rest(&outcomes);
         let later = rest.as_ref().map_or(0, |rest| rest.commands.len());
-        let done = commands.get(..commands.len() - later).unwrap_or_default();
-        self.count(done, &outcomes, is_partial, begun, || RequestDetails {
-            key: batch.last_key(|_| true),
-            ..details
-        });
+        let is_aborted = is_transaction && self.reply.is_nothing_from(first_reply);
+        let done = if is_aborted { 0 } else { commands.len() - later };
+        let outcome = |place: usize| {
+            let refused = outcomes.get(place).copied().and_then(code).map(Outcome::Refused);
+            refused.unwrap_or(if is_partial { Outcome::Partial } else { Outcome::Success })
+        };
+        self.count(&batch, done, &report, outcome, begun, &details);
+        if self.tracking.is_some() {
+            Box::pin(self.track(report)).await;
+        }
         rest
+    }
+
+    /// Runs the commands of a transaction that concern the connection, and inserts their replies. Boxed, since `EXEC` is one, too.
+    fn run_deferred<'a>(
+        &'a mut self,
+        batch: &'a Batch,
+        report: &'a mut Report,
+        first_reply: usize,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let (others, mut copied) = (self.reply.bytes.split_off(first_reply), 0);
+            self.is_in_exec = true;
+            for (&number, &place) in &report.deferred {
+                let Some((command, range)) = batch.commands.get(number) else { continue };
+                let Run::Session(call) = command.run else { continue };
+                self.reply.bytes.extend_from_slice(others.get(copied..place).unwrap_or_default());
+                copied = place;
+                let (begun, arguments) =
+                    (self.reply.bytes.len(), batch.arguments_of(range).collect::<Vec<_>>());
+                if let Err(error) = self.call_in_budget(command, call, &arguments).await {
+                    self.reply.error(&error);
+                    report.errors.insert(number, error.0.into());
+                } else if self.reply.bytes.len() == begun {
+                    // `CLIENT REPLY` may have no reply, but the array needs one.
+                    self.reply.ok();
+                }
+            }
+            self.is_in_exec = false;
+            self.reply.bytes.extend_from_slice(others.get(copied..).unwrap_or_default());
+        })
+    }
+
+    /// Runs a function on the data of this node. `None` if the node is not ready.
+    pub(super) async fn run_here(
+        &self,
+        run: impl Fn(&mut dyn Transaction) -> Vec<u8> + Send + Sync + 'static,
+    ) -> Option<Bytes> {
+        let options = RequestOptions { is_local: true, ..RequestOptions::default() };
+        Some(self.services.api.run(Arc::new(Local(run)), options).await.ok()?.reply)
     }
 
     async fn ask(&self, batch: Arc<Batch>) -> Result<ProgramAnswer, CommandError> {
@@ -209,56 +310,102 @@ impl Session {
         let slots = RequestSlots::new(&metrics.in_flight, options.max_in_flight());
         let _slot =
             slots.take().map_err(|error| CommandError::from(format!("BUSY {}", error.message)))?;
-        let is_local = self.reads_locally || !batch.reads();
+        // The home node may wake a client before this node has the entry.
+        let is_local = (self.reads_locally && !self.is_waiting) || !batch.reads();
         Ok(api.run(batch, RequestOptions { is_local, ..RequestOptions::default() }).await?)
     }
 
-    /// Counts commands that were carried out together. Each counts as if it had taken its share of the time.
+    /// Counts the commands of a batch that are done. Each counts as if it had taken its share of the time.
     fn count(
         &self,
-        commands: &[(&'static Command, Range<usize>)],
-        outcomes: &[u8],
-        is_partial: bool,
+        batch: &Batch,
+        done: usize,
+        report: &Report,
+        outcome: impl Fn(usize) -> Outcome,
         begun: Instant,
-        details: impl FnOnce() -> RequestDetails,
+        details: &RequestDetails,
     ) {
         let Services { metrics, options, shared, .. } = &*self.services;
-        let took = begun.elapsed();
-        let each = took / u32::try_from(commands.len()).unwrap_or(u32::MAX).max(1);
-        shared.commands.fetch_add(commands.len() as u64, Ordering::Relaxed);
-        let outcome = |place: usize| {
-            let refused = outcomes.get(place).copied().and_then(code).map(Outcome::Refused);
-            refused.unwrap_or(if is_partial { Outcome::Partial } else { Outcome::Success })
-        };
-        for (place, (command, _)) in commands.iter().enumerate() {
+        let (took, stats, mut last) = (begun.elapsed(), &shared.stats.commands, None);
+        let each = took / u32::try_from(done).unwrap_or(u32::MAX).max(1);
+        for (place, (command, range)) in batch.commands.iter().take(done).enumerate() {
             metrics.record(command.call(), outcome(place), each);
+            let error = report.errors.get(&place).map(String::as_str);
+            if let Some(error) = error {
+                stats.record_error(error);
+            }
+            if let Some(counts) = stats.of(command.name, batch.arguments_of(range).nth(1)) {
+                counts.record(each, error, !self.is_waiting);
+                last = Some((command, counts.name));
+            }
         }
-        let is_slow = options.initial().slow_log_threshold.is_some_and(|limit| took > limit);
-        if let Some((last, _)) = commands.last().filter(|_| is_slow) {
-            metrics.record_slow(last.call());
-            let what = (last.call(), outcome(commands.len() - 1));
-            metrics.slow_log.note(what, (begun, took), (None, None), &details());
+        let Some((command, name)) = last else { return };
+        let name = if batch.watched.is_some() { "exec" } else { name };
+        self.show_command(name, begun);
+        if options.initial().slow_log_threshold.is_some_and(|limit| took > limit) {
+            metrics.record_slow(command.call());
+            let details = RequestDetails { key: batch.last_key(|_| true), ..*details };
+            metrics.slow_log.note((name, outcome(done - 1)), (begun, took), (None, None), &details);
         }
+    }
+
+    /// For `CLIENT LIST`.
+    fn show_command(&self, name: &'static str, begun: Instant) {
+        let mut shown = self.info.texts.lock();
+        (shown.last_command, shown.last_active) = (name, Some(begun));
+    }
+
+    /// For `CLIENT LIST` and `INFO`.
+    fn show_state(&self) {
+        let mut shown = self.info.texts.lock();
+        shown.subscriptions =
+            [Kind::Channel, Kind::Pattern, Kind::Shard].map(|it| self.subscriptions(it));
+        shown.queued = self.queued.as_ref().map(|queued| queued.commands.len());
+        shown.watched = self.watched.len();
+        shown.redirect = self.tracking.as_ref().map(|tracking| tracking.redirect);
+        shown.is_monitor = self.subscriptions(Kind::Monitor) > 0;
     }
 
     /// Handles a command that is not carried out with others.
     pub(crate) async fn handle(&mut self, arguments: &[&[u8]]) -> Flow {
-        let name = arguments.first().copied().unwrap_or_default();
-        let begun = Instant::now();
-        let result = match Command::find(name) {
-            None => Err(unknown(name, arguments.get(1..).unwrap_or_default())),
-            Some(command) => self.handle_known(command, arguments).await,
+        let (name, begun) = (arguments.first().copied().unwrap_or_default(), Instant::now());
+        let Some(command) = Command::find(name) else {
+            self.refuse(&unknown(name, arguments.get(1..).unwrap_or_default()), begun);
+            return Flow::Continue;
         };
-        match result {
-            Ok(flow) => {
-                self.services.metrics.record(ClientCall::Other, Outcome::Success, begun.elapsed());
-                flow
-            }
-            Err(error) => {
-                self.refuse(&error, begun);
-                Flow::Continue
-            }
+        let stats = Arc::clone(&self.services.shared.stats.commands);
+        let counts = stats.of(command.name, arguments.get(1).copied());
+        self.show_command(counts.map_or(command.name, |it| it.name), begun);
+        // Other commands count with their batch.
+        let runs_here = matches!(command.run, Run::Session(_)) && !self.queues(command);
+        let result = self.handle_known(command, arguments).await;
+        self.show_state();
+        if let Some(counts) = counts.filter(|_| runs_here || result.is_err()) {
+            counts.record(begun.elapsed(), result.as_ref().err().map(|error| &*error.0), true);
         }
+        match &result {
+            Ok(_) if runs_here => {
+                self.services.metrics.record(ClientCall::Other, Outcome::Success, begun.elapsed());
+            }
+            Ok(_) => {}
+            Err(error) => self.refuse(error, begun),
+        }
+        result.unwrap_or(Flow::Continue)
+    }
+
+    /// Ends the wait of a command with an error.
+    pub(crate) fn fail_waiting(&mut self, command: &Command, error: &CommandError) {
+        if let Some(counts) = self.services.shared.stats.commands.of(command.name, None) {
+            counts.record(Duration::ZERO, Some(&error.0), false);
+        }
+        self.refuse(error, Instant::now());
+    }
+
+    /// Whether a command becomes a part of a transaction.
+    const fn queues(&self, command: &Command) -> bool {
+        use SessionCall::{Discard, Exec, Multi, Quit, Reset, Watch};
+        self.queued.is_some()
+            && !matches!(command.run, Run::Session(Exec | Discard | Multi | Watch | Quit | Reset))
     }
 
     /// Answers a command with an error. A transaction that has begun will fail.
@@ -267,6 +414,7 @@ impl Session {
             queued.has_failed = true;
         }
         self.reply.error(error);
+        self.services.shared.stats.commands.record_error(&error.0);
         let outcome = Outcome::Refused(error.code());
         self.services.metrics.record(ClientCall::Other, outcome, begun.elapsed());
     }
@@ -284,19 +432,7 @@ impl Session {
             return Err(refused(command.name, reason));
         }
         check_access(&self.access(), command, arguments)?;
-        self.info.texts.lock().last_command = command.name;
-        let is_control = matches!(
-            command.run,
-            Run::Session(
-                SessionCall::Exec
-                    | SessionCall::Discard
-                    | SessionCall::Multi
-                    | SessionCall::Watch
-                    | SessionCall::Quit
-                    | SessionCall::Reset
-            )
-        );
-        if self.queued.is_some() && !is_control {
+        if self.queues(command) {
             return self.queue(command, arguments);
         }
         if self.is_subscribed() && !self.reply.is_resp3 && !is_allowed_while_subscribed(command) {
@@ -307,18 +443,7 @@ impl Session {
             return Err(text.into());
         }
         match command.run {
-            Run::Session(call) => {
-                let begun = self.reply.bytes.len();
-                let flow = self.call(call, arguments).await;
-                // Subscriptions and transactions have taken effect, and short replies are always sent.
-                let is_long = self.reply.bytes.len() - begun > UNCOUNTED_BYTES;
-                if is_long && !command.is_about_channels() && call != SessionCall::Exec {
-                    self.reply.reserve(0);
-                }
-                let Some(no_room) = self.reply.refused else { return flow };
-                self.reply.truncate(begun);
-                Err(no_room.into())
-            }
+            Run::Session(call) => self.call_in_budget(command, call, arguments).await,
             _ if command.name == "ping" && self.is_subscribed() && !self.reply.is_resp3 => {
                 self.await_messages().await;
                 self.reply.array(2);
@@ -332,6 +457,31 @@ impl Session {
                 Ok(Flow::Continue)
             }
         }
+    }
+
+    /// Runs a command of the connection. Fails if there is no room for its reply.
+    async fn call_in_budget(
+        &mut self,
+        command: &Command,
+        call: SessionCall,
+        arguments: &[&[u8]],
+    ) -> Result<Flow, CommandError> {
+        if matches!(arguments, [_, word] if is(word, "HELP"))
+            && subcommands(command.name).count() > 0
+        {
+            push_help(&mut self.reply, command.name);
+            return Ok(Flow::Continue);
+        }
+        let begun = self.reply.bytes.len();
+        let flow = self.call(call, arguments).await;
+        // Subscriptions and transactions have taken effect, and short replies are always sent.
+        let is_long = self.reply.bytes.len() - begun > UNCOUNTED_BYTES || self.is_in_exec;
+        if is_long && !command.is_about_channels() && call != SessionCall::Exec {
+            self.reply.reserve(0);
+        }
+        let Some(no_room) = self.reply.refused else { return flow };
+        self.reply.truncate(begun);
+        Err(no_room.into())
     }
 
     /// A batch with a copy of these arguments.
@@ -361,7 +511,7 @@ impl Session {
         if !command.works_in_transactions() {
             let name = command.name;
             return Err(format!(
-                "ERR Command not allowed inside a transaction: '{name}' concerns a connection or one node; send it outside of MULTI"
+                "ERR Command not allowed inside a transaction: '{name}' changes the connection; send it outside of MULTI"
             )
             .into());
         }
@@ -392,7 +542,11 @@ impl Session {
             return;
         }
         self.info.texts.lock().token = access.as_ref().and_then(Access::name).map(str::to_owned);
-        if self.is_subscribed() && !access.is_some_and(|it| self.may_keep_subscriptions(&it)) {
+        if self.tracking.is_some() {
+            // It gets no invalidations for keys that it may no longer read.
+            self.services.shared.trackers.invalidate(Invalidation::All, Some(self.info.id));
+        }
+        if self.is_listening() && !access.is_some_and(|it| self.may_keep_subscriptions(&it)) {
             self.leave_channels();
             self.has_lost_subscriptions = true;
         }
@@ -412,6 +566,7 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
+        self.info.has_ended.store(true, Ordering::Relaxed);
         self.leave_channels();
         self.services.shared.clients.disconnect(self.info.id);
     }

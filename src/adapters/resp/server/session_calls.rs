@@ -9,19 +9,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use tokio::time::{Instant, sleep};
 
 use crate::adapters::resp::commands::command::SessionCall;
 use crate::adapters::resp::commands::context::{integer, is, positive};
 use crate::adapters::resp::commands::keys::database;
+use crate::adapters::resp::commands::subcommands::subcommands;
 use crate::adapters::resp::commands::watched::{REFUSED, ReadWatchedKeys, Watched};
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::scripts::engine::REDIS_VERSION;
 use crate::ports::{ClientApi, ClientError, RequestOptions};
 
-use super::messages::Mailbox;
+use super::messages::Kind;
 use super::session::{Flow, Queued, ReplyMode, Session, held_bytes};
 use super::waiting::{End, UNBLOCKED};
 
@@ -69,6 +70,11 @@ impl Session {
                 }
                 self.reply.array(0);
             }
+            SessionCall::Monitor => {
+                self.join(Kind::Monitor, &Bytes::new());
+                self.report_subscriptions().await;
+                self.reply.ok();
+            }
             SessionCall::Multi => {
                 if self.queued.is_some() {
                     // The transaction goes on.
@@ -84,6 +90,8 @@ impl Session {
             }
             SessionCall::PubSub => self.pubsub(a)?,
             SessionCall::Quit => {
+                // From now on, it is no target for invalidations.
+                self.info.has_ended.store(true, Ordering::Relaxed);
                 self.reply.ok();
                 return Ok(Flow::Close);
             }
@@ -126,7 +134,6 @@ impl Session {
 
     fn reset(&mut self) {
         self.leave_channels();
-        self.inbox = Mailbox::new(&self.services.shared.reply_budget, self.info.kill.clone());
         (self.token, self.reads_locally) = (None, self.services.options.initial().local_reads);
         (self.queued, self.reply.is_resp3, self.reply_mode) = (None, false, ReplyMode::On);
         self.watched.clear();
@@ -251,6 +258,8 @@ impl Session {
         let selected = selected.and_then(|(_, a)| database(a[1]).ok());
         let mut batch = self.batch_of(&commands);
         batch.watched = Some(watched);
+        // `CLIENT TRACKING` and `CLIENT CACHING` run after the reads that follow them.
+        batch.caller.tracks.reads |= commands.iter().any(|(command, _)| command.name == "client");
         let begun = self.reply.bytes.len();
         self.run(batch).await;
         let reply = self.reply.bytes.get(begun..).unwrap_or_default();
@@ -356,9 +365,11 @@ pub(super) fn client_text(text: &[u8], what: &str) -> Result<String, CommandErro
 }
 
 pub(super) fn unknown_subcommand(command: &str, name: &[u8]) -> CommandError {
+    if let Some(name) = subcommands(command).find(|known| is(name, known)) {
+        return format!("ERR wrong number of arguments for '{command}|{name}' command").into();
+    }
     let (name, help) = (String::from_utf8_lossy(name), command.to_uppercase());
-    format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try {help} HELP.")
-        .into()
+    format!("ERR unknown subcommand '{name}'. Try {help} HELP.").into()
 }
 
 /// For the methods in `info`.

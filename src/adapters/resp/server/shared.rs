@@ -1,7 +1,6 @@
 //! `Shared`: what all connections of a node share. The node itself uses it to run the programs of other nodes.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -10,15 +9,23 @@ use crate::adapters::clients::reply_budget::ReplyBudget;
 use crate::adapters::resp::commands::batch;
 use crate::adapters::resp::commands::watched::ReadWatchedKeys;
 use crate::adapters::resp::scripts::engine::{Scripts, sha1};
-use crate::ports::{Program, Programs};
+use crate::domain::{Events, Key, split_database};
+use crate::ports::{Invalidation, Program, Programs};
 
 use super::census::{Census, REPORT};
 use super::client_calls::CLIENT;
 use super::clients::Clients;
-use super::messages::{Message, Subscribers};
+use super::messages::{Delivery, Kind, Message, Subscribers};
+use super::stats::ServerStats;
+use super::trackers::Trackers;
 
-/// What the home node publishes is a list of texts. These are the first ones. A channel and a message follow, or a script.
+/// What a node publishes or asks is a list of texts. These are the first ones. `docs/protocol.md` says what follows.
 pub(crate) const PUBLISH: &[u8] = b"publish";
+pub(crate) const SPUBLISH: &[u8] = b"spublish";
+pub(super) const MONITOR: &[u8] = b"monitor";
+const STALE: &[u8] = b"stale";
+pub(super) const FIND: &[u8] = b"find";
+pub(super) const REDIRECTED: &[u8] = b"redirected";
 pub(crate) const SCRIPT_LOADED: &[u8] = b"loaded";
 pub(crate) const SCRIPT_RUN: &[u8] = b"run";
 pub(crate) const SCRIPTS_FLUSHED: &[u8] = b"flushed";
@@ -31,8 +38,8 @@ pub(crate) struct Shared {
     pub(crate) scripts: Scripts,
     pub(crate) subscribers: Subscribers,
     pub(crate) reply_budget: ReplyBudget,
-    /// Commands carried out for clients of this node.
-    pub(crate) commands: AtomicU64,
+    pub(super) trackers: Trackers,
+    pub(crate) stats: ServerStats,
 }
 
 impl Shared {
@@ -44,7 +51,8 @@ impl Shared {
             scripts: Scripts::default(),
             subscribers: Subscribers::default(),
             reply_budget: options.reply_budget().clone(),
-            commands: AtomicU64::default(),
+            trackers: Trackers::default(),
+            stats: ServerStats::default(),
         }
     }
 }
@@ -78,11 +86,23 @@ impl Programs for RedisPrograms {
     fn deliver(&self, message: &Bytes) {
         let Shared { subscribers, reply_budget, scripts, .. } = &*self.0;
         match decode_texts(message).as_slice() {
-            [kind, channel, text] if kind == PUBLISH => {
-                subscribers.deliver(
-                    Message { channel: Bytes::copy_from_slice(channel), text: text.clone() },
-                    reply_budget,
-                );
+            [first, pairs @ ..] if [PUBLISH, SPUBLISH, MONITOR].contains(&&first[..]) => {
+                let kind = match &first[..] {
+                    SPUBLISH => Kind::Shard,
+                    MONITOR => Kind::Monitor,
+                    _ => Kind::Channel,
+                };
+                for [channel, text] in pairs.as_chunks().0 {
+                    let (channel, text) = (Bytes::copy_from_slice(channel), text.clone());
+                    subscribers.deliver(Message { kind, channel, text }, reply_budget);
+                }
+            }
+            [kind, sender, ..] if kind == STALE && sender[..] == self.0.id.to_be_bytes() => {}
+            [kind, _] if kind == STALE => self.invalidate(Invalidation::All),
+            [kind, _, keys @ ..] if kind == STALE => {
+                let keys: Vec<_> = keys.iter().flat_map(Key::new).collect();
+                let changes: Vec<_> = keys.iter().map(|key| (key, None)).collect();
+                self.invalidate(Invalidation::Keys(&changes));
             }
             [kind, source] => {
                 _ = scripts.sources.lock().insert(&sha1(source), source, kind == SCRIPT_LOADED);
@@ -100,6 +120,7 @@ impl Programs for RedisPrograms {
     }
 
     fn answer(&self, question: &Bytes) -> Bytes {
+        let client = |id: &Bytes| self.0.clients.get(u64::from_be_bytes(id[..].try_into().ok()?));
         match decode_texts(question).as_slice() {
             [kind, report @ ..] if kind == REPORT => self
                 .0
@@ -110,8 +131,52 @@ impl Programs for RedisPrograms {
                 let arguments: Vec<&[u8]> = arguments.iter().map(|it| &**it).collect();
                 self.0.clients.select(&arguments, None).unwrap_or_default().into()
             }
+            [kind, id, user] if kind == FIND && client(id).is_some_and(|it| it.is_user(user)) => {
+                id.clone()
+            }
+            [kind, pairs @ ..] if kind == REDIRECTED => {
+                let reached = pairs.as_chunks().0.iter().filter_map(|[id, names]| {
+                    client(id)?.deliver(Delivery::Invalidation(decode_texts(names)));
+                    Some(id)
+                });
+                encode_texts(&reached.collect::<Vec<_>>())
+            }
             _ => Bytes::new(),
         }
+    }
+
+    fn event_message(&self, events: Events, event: &str, key: &Key) -> Bytes {
+        let (db, name) = split_database(key.as_bytes());
+        let of_key = [format!("__keyspace@{db}__:").as_bytes(), name].concat();
+        let of_event = format!("__keyevent@{db}__:{event}");
+        let mut texts = vec![PUBLISH];
+        if events.has_keyspace() {
+            texts.extend([&of_key[..], event.as_bytes()]);
+        }
+        if events.has_keyevent() {
+            texts.extend([of_event.as_bytes(), name]);
+        }
+        encode_texts(&texts)
+    }
+
+    fn has_caches(&self) -> bool {
+        self.0.trackers.is_on() || self.0.has_remote_subscribers(Kind::Broadcast)
+    }
+
+    fn invalidate(&self, stale: Invalidation<'_>) {
+        self.0.trackers.invalidate(stale, None);
+    }
+
+    /// Only `BCAST` needs it. Such a client may read through another connection, whose reads are not compared.
+    fn invalidation_message(&self, stale: Invalidation<'_>) -> Option<Bytes> {
+        self.0.has_remote_subscribers(Kind::Broadcast).then(|| {
+            let (sender, mut keys) = (self.0.id.to_be_bytes(), Vec::new());
+            if let Invalidation::Keys(changes) = stale {
+                keys.extend(changes.iter().map(|(key, _)| key.as_bytes()));
+                keys.dedup();
+            }
+            encode_texts(&[&[STALE, &sender], &keys[..]].concat())
+        })
     }
 }
 

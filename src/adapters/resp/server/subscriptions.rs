@@ -5,6 +5,7 @@
     reason = "the number of arguments is checked before a command runs"
 )]
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,7 +13,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::adapters::resp::commands::command::Command;
-use crate::adapters::resp::commands::context::is;
 use crate::adapters::resp::commands::permissions::check_access;
 use crate::adapters::resp::commands::watched::WatchedKeys;
 use crate::adapters::resp::protocol::glob::Glob;
@@ -20,7 +20,7 @@ use crate::adapters::resp::protocol::reply::CommandError;
 use crate::domain::{Access, QuorumSpec};
 use crate::ports::RequestOptions;
 
-use super::messages::{Delivery, check_name};
+use super::messages::{Delivery, Kind, check_name};
 use super::session::{Flow, SENT_BYTES, Session, held_bytes};
 use super::session_calls::unknown_subcommand;
 use super::shared::Shared;
@@ -31,31 +31,58 @@ const MAX_SUBSCRIPTIONS: usize = 65_536;
 /// How long a subscriber waits for messages that are on their way from the home node.
 const MESSAGES_WITHIN: Duration = Duration::from_millis(250);
 
+/// What a command such as `PSUBSCRIBE` is about, and its name in lower case.
+fn kind_of(command: &[u8]) -> (Kind, String) {
+    let name = String::from_utf8_lossy(command).to_lowercase();
+    let kind = match name.as_str() {
+        "psubscribe" | "punsubscribe" => Kind::Pattern,
+        "ssubscribe" | "sunsubscribe" => Kind::Shard,
+        _ => Kind::Channel,
+    };
+    (kind, name)
+}
+
 impl Session {
     /// Subscribes to all of these channels or patterns. After an error, it has subscribed to none.
     pub(super) fn subscribe(&mut self, a: &[&[u8]]) -> Result<(), CommandError> {
-        let is_pattern = is(a[0], "psubscribe");
-        self.check_subscriptions(&a[1..], is_pattern)?;
+        let (kind, command) = kind_of(a[0]);
+        self.check_subscriptions(&a[1..], kind)?;
         let names: Vec<Bytes> = a[1..].iter().map(|name| Bytes::copy_from_slice(name)).collect();
-        let subscribers = &self.services.shared.subscribers;
-        if is_pattern {
-            subscribers.add_patterns(&names, self.info.id, &self.inbox.0)?;
-        } else {
-            for name in &names {
-                subscribers.add_channel(name.clone(), self.info.id, self.inbox.0.clone());
-            }
+        if kind == Kind::Pattern {
+            self.services.shared.subscribers.add_patterns(&names, self.info.id, &self.inbox.0)?;
         }
         for name in names {
-            let held = if is_pattern { &mut self.patterns } else { &mut self.channels };
-            if held.insert(name.clone()) {
-                self.subscribed_bytes += held_bytes(&name);
-            }
-            self.tell_subscription(
-                if is_pattern { "psubscribe" } else { "subscribe" },
-                Some(&name),
-            );
+            self.join(kind, &name);
+            self.tell_subscription(kind, &command, Some(&name));
         }
         Ok(())
+    }
+
+    /// Adds a subscription. A pattern must be known to the subscribers of the node already.
+    pub(super) fn join(&mut self, kind: Kind, name: &Bytes) {
+        if kind != Kind::Pattern {
+            let subscribers = &self.services.shared.subscribers;
+            subscribers.add_channel((kind, name.clone()), self.info.id, self.inbox.0.clone());
+        }
+        if self.topics.entry(kind).or_default().insert(name.clone()) {
+            self.subscribed_bytes += held_bytes(name);
+        }
+    }
+
+    /// Ends a subscription.
+    pub(super) fn leave(&mut self, kind: Kind, name: &Bytes) {
+        self.services.shared.subscribers.remove(&(kind, name.clone()), self.info.id);
+        // All that have arrived come before the end of the subscription. Later, they would be taken for replies.
+        self.take_all_messages();
+        if self.topics.get_mut(&kind).is_some_and(|names| names.remove(name)) {
+            self.subscribed_bytes -= held_bytes(name);
+        }
+        self.topics.retain(|_, names| !names.is_empty());
+    }
+
+    /// How many subscriptions of this kind the client has.
+    pub(super) fn subscriptions(&self, kind: Kind) -> usize {
+        self.topics.get(&kind).map_or(0, BTreeSet::len)
     }
 
     /// Returns when the other nodes count the subscriptions of this client.
@@ -69,16 +96,25 @@ impl Session {
             Command::find(name)
                 .is_some_and(|it| check_access(access, it, &[name, argument]).is_ok())
         };
-        self.channels.iter().all(|channel| allows(b"subscribe", channel))
-            && self.patterns.iter().all(|pattern| allows(b"psubscribe", pattern))
+        self.topics.iter().all(|(kind, names)| {
+            let command = match kind {
+                Kind::Channel => "subscribe",
+                Kind::Pattern => "psubscribe",
+                Kind::Shard => "ssubscribe",
+                Kind::Monitor => "monitor",
+                Kind::Broadcast => "client",
+            };
+            names.iter().all(|name| allows(command.as_bytes(), name))
+        })
     }
 
-    fn check_subscriptions(&self, names: &[&[u8]], is_pattern: bool) -> Result<(), CommandError> {
+    fn check_subscriptions(&self, names: &[&[u8]], kind: Kind) -> Result<(), CommandError> {
         names.iter().try_for_each(|name| check_name(name))?;
-        let held = if is_pattern { &self.patterns } else { &self.channels };
-        let new = names.iter().filter(|name| !held.contains(**name));
+        let held = self.topics.get(&kind);
+        let new = names.iter().filter(|name| held.is_none_or(|held| !held.contains(**name)));
         self.check_room(new.clone().map(|name| held_bytes(name)).sum())?;
-        if self.channels.len() + self.patterns.len() + new.count() > MAX_SUBSCRIPTIONS {
+        if self.topics.values().map(BTreeSet::len).sum::<usize>() + new.count() > MAX_SUBSCRIPTIONS
+        {
             let limit = format!("a connection can have at most {MAX_SUBSCRIPTIONS} subscriptions");
             return Err(format!("ERR {limit}; use patterns, or another connection").into());
         }
@@ -86,53 +122,51 @@ impl Session {
     }
 
     pub(super) fn unsubscribe(&mut self, a: &[&[u8]]) {
-        let is_pattern = is(a[0], "punsubscribe");
-        let kind = if is_pattern { "punsubscribe" } else { "unsubscribe" };
-        let names = if is_pattern { &self.patterns } else { &self.channels };
+        let (kind, command) = kind_of(a[0]);
         let names: Vec<Bytes> = match &a[1..] {
-            [] => names.iter().cloned().collect(),
+            [] => self.topics.get(&kind).into_iter().flatten().cloned().collect(),
             names => names.iter().map(|name| Bytes::copy_from_slice(name)).collect(),
         };
         if names.is_empty() {
-            self.tell_subscription(kind, None);
+            self.tell_subscription(kind, &command, None);
         }
         for name in names {
-            self.services.shared.subscribers.remove(&name, is_pattern, self.info.id);
-            // All that have arrived come before the end of the subscription. Later, they would be taken for replies.
-            self.take_all_messages();
-            let held = if is_pattern { &mut self.patterns } else { &mut self.channels };
-            if held.remove(&name) {
-                self.subscribed_bytes -= held_bytes(&name);
-            }
-            self.tell_subscription(kind, Some(&name));
+            self.leave(kind, &name);
+            self.tell_subscription(kind, &command, Some(&name));
         }
     }
 
-    fn tell_subscription(&mut self, kind: &str, name: Option<&Bytes>) {
+    fn tell_subscription(&mut self, kind: Kind, command: &str, name: Option<&Bytes>) {
         self.reply.push(3);
-        self.reply.short_bulk(kind);
+        self.reply.short_bulk(command);
         match name {
             Some(name) => self.reply.short_bulk(name),
             None => self.reply.null(),
         }
         self.info.is_subscribed.store(self.is_subscribed(), Ordering::Relaxed);
-        self.reply.count(self.channels.len() + self.patterns.len());
+        self.reply.count(match kind {
+            Kind::Shard => self.subscriptions(kind),
+            _ => self.subscriptions(Kind::Channel) + self.subscriptions(Kind::Pattern),
+        });
     }
 
     pub(super) fn pubsub(&mut self, a: &[&[u8]]) -> Result<(), CommandError> {
         let Shared { subscribers, census, .. } = &*self.services.shared;
-        match (a[1].to_ascii_uppercase().as_slice(), &a[2..]) {
-            (b"CHANNELS", rest @ ([] | [_])) => {
+        let name = a[1].to_ascii_uppercase();
+        let kind = if name.starts_with(b"SHARD") { Kind::Shard } else { Kind::Channel };
+        match (name.as_slice(), &a[2..]) {
+            (b"CHANNELS" | b"SHARDCHANNELS", rest @ ([] | [_])) => {
                 let pattern = Glob::new(rest.first().copied().unwrap_or(b"*"))?;
-                let (mut channels, access) = (census.channels(), self.access());
-                channels.extend(subscribers.channels());
+                let (mut channels, access) = (census.channels(kind), self.access());
+                channels.extend(subscribers.channels(kind));
                 channels.retain(|name| pattern.matches(name) && access.covers_name(name));
                 self.reply.strings(&Vec::from_iter(channels));
             }
-            (b"NUMSUB", channels) => {
+            (b"NUMSUB" | b"SHARDNUMSUB", channels) => {
                 self.reply.array(2 * channels.len());
                 for channel in channels {
                     self.reply.bulk(channel);
+                    let channel = &(kind, Bytes::copy_from_slice(channel));
                     self.reply.integer(
                         (subscribers.of_channel(channel) as u64 + census.of_channel(channel))
                             .cast_signed(),
@@ -144,7 +178,6 @@ impl Session {
                 patterns.extend(subscribers.patterns());
                 self.reply.count(patterns.len());
             }
-            (b"SHARDCHANNELS" | b"SHARDNUMSUB", _) => self.reply.array(0),
             _ => return Err(unknown_subcommand("pubsub", a[1])),
         }
         Ok(())
@@ -165,6 +198,9 @@ impl Session {
     }
 
     fn take_all_messages(&mut self) {
+        if self.is_in_exec {
+            return;
+        }
         for _ in 0..self.inbox.1.len() {
             self.take_message();
         }
@@ -175,7 +211,7 @@ impl Session {
         self.inbox.0.note_taken(message);
         let flow = self.check_token();
         if flow == Flow::Continue {
-            message.push(&mut self.reply);
+            self.push_message(message);
             self.take_messages();
         }
         flow
@@ -183,7 +219,7 @@ impl Session {
 
     /// Adds the messages that have arrived to the reply.
     pub(crate) fn take_messages(&mut self) {
-        while self.is_subscribed() && self.reply.len() < SENT_BYTES && self.take_message() {}
+        while self.gets_messages() && self.reply.len() < SENT_BYTES && self.take_message() {}
     }
 
     /// Adds the next message to the replies. Returns `false` if there is none.
@@ -191,24 +227,33 @@ impl Session {
         let (mailbox, messages) = &mut self.inbox;
         let Ok(message) = messages.try_recv() else { return false };
         mailbox.note_taken(&message);
-        message.push(&mut self.reply);
+        self.push_message(&message);
         true
     }
 
-    /// Ends all subscriptions.
+    fn push_message(&mut self, message: &Delivery) {
+        if self.client.is_some() {
+            let (access, is_subscribed) = (self.access(), self.is_subscribed());
+            message.push(&mut self.reply, &access, is_subscribed);
+        }
+    }
+
+    /// Ends all subscriptions and tracking, and drops the messages that wait.
     pub(crate) fn leave_channels(&mut self) {
+        let shared = &self.services.shared;
         self.info.is_subscribed.store(false, Ordering::Relaxed);
         self.subscribed_bytes = 0;
-        if self.is_subscribed() {
-            self.services.shared.census.changed.notify_one();
+        if self.tracking.take().is_some() {
+            shared.trackers.stop(self.info.id);
         }
-        for (names, is_pattern) in [
-            (std::mem::take(&mut self.channels), false),
-            (std::mem::take(&mut self.patterns), true),
-        ] {
+        for (kind, names) in std::mem::take(&mut self.topics) {
             for name in names {
-                self.services.shared.subscribers.remove(&name, is_pattern, self.info.id);
+                shared.subscribers.remove(&(kind, name), self.info.id);
             }
+            shared.census.changed.notify_one();
+        }
+        while let Ok(message) = self.inbox.1.try_recv() {
+            self.inbox.0.note_taken(&message);
         }
     }
 }

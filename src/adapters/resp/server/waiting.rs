@@ -7,10 +7,13 @@ use std::time::Duration;
 use futures_util::FutureExt;
 
 use crate::adapters::resp::commands::command::Command;
+use crate::adapters::resp::commands::streams::reads::Read;
 use crate::adapters::resp::protocol::numbers::parse_float;
 use crate::adapters::resp::protocol::reply::CommandError;
+use crate::domain::Key;
 
 use super::clients::ClientInfo;
+use super::session::Session;
 
 pub(super) const UNBLOCKED: CommandError =
     CommandError::new("UNBLOCKED client unblocked via CLIENT UNBLOCK");
@@ -47,13 +50,27 @@ impl ClientInfo {
     }
 }
 
-/// The keys that a command takes from.
-pub(super) fn awaited_keys<'a>(
-    command: &Command,
-    arguments: &[&'a [u8]],
-) -> impl Iterator<Item = &'a [u8]> {
-    let has_target = matches!(command.name, "blmove" | "brpoplpush");
-    command.keys.of(arguments).into_iter().take(if has_target { 1 } else { usize::MAX })
+impl Session {
+    /// The keys that a command takes from, or what it waits for in streams.
+    pub(super) fn awaited_keys(&self, command: &Command, arguments: &[&[u8]]) -> Vec<Key> {
+        if command.group == "stream" {
+            let read = Read::parse(arguments).unwrap_or_default();
+            let awaited = read.awaited(self.info.id);
+            return awaited
+                .filter_map(|(name, it)| self.key(name).ok()?.with_member(it.member()).ok())
+                .collect();
+        }
+        let has_target = matches!(command.name, "blmove" | "brpoplpush");
+        let names =
+            command.keys.of(arguments).into_iter().take(if has_target { 1 } else { usize::MAX });
+        names.filter_map(|name| self.key(name).ok()).collect()
+    }
+}
+
+/// These arguments, with others in place of the last ones.
+pub(super) fn with_last<'a>(arguments: &[&'a [u8]], last: &'a [Vec<u8>]) -> Vec<&'a [u8]> {
+    let first = arguments.iter().copied().take(arguments.len().saturating_sub(last.len()));
+    first.chain(last.iter().map(Vec::as_slice)).collect()
 }
 
 /// How long a command waits; `None` means for ever.
@@ -61,6 +78,9 @@ pub(super) fn blocking_timeout(
     command: &Command,
     arguments: &[&[u8]],
 ) -> Result<Option<Duration>, CommandError> {
+    if command.group == "stream" {
+        return Ok(Read::parse(arguments)?.timeout);
+    }
     let is_first = command.keys.counted_at == 2;
     let seconds = if is_first { arguments.get(1) } else { arguments.last() };
     let seconds =

@@ -80,6 +80,9 @@ pub(crate) struct MemberAnswer {
     /// The elements of a set have none.
     #[serde(deserialize_with = "owned_value")]
     pub(crate) value: Option<JsonValue<'static>>,
+    /// When it expires, if it is a field with an expiry of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) expires: Option<String>,
 }
 
 /// The answer to `/keys`.

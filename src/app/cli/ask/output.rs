@@ -65,6 +65,7 @@ pub(crate) fn member(answer: &MemberAnswer, as_json: bool, is_terminal: bool) ->
         let line = match &answer.value {
             None => answer.member.as_bytes().to_vec(),
             Some(JsonValue::Element(element)) => element.as_bytes().to_vec(),
+            Some(value @ JsonValue::Stream(_)) => value.to_bytes().into_owned(),
             Some(value) => [answer.member.as_bytes(), b"\t", &value.to_bytes()].concat(),
         };
         if is_terminal {

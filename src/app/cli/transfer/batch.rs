@@ -47,6 +47,9 @@ pub(super) struct Line<'a> {
     pub(super) expires: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ttl_ms: Option<u64>,
+    /// When the field expires. A line with this says nothing else.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) member_expires: Option<String>,
 }
 
 /// An operation of a batch.

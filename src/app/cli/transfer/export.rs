@@ -114,7 +114,17 @@ async fn export_some(
             }) => {
                 // A key may have gone since it was listed.
                 if value.is_some() {
-                    write(&Line { key, member: None, value, expires, ttl_ms: None }, out)?;
+                    write(
+                        &Line {
+                            key,
+                            member: None,
+                            value,
+                            expires,
+                            ttl_ms: None,
+                            member_expires: None,
+                        },
+                        out,
+                    )?;
                     exported += 1;
                 }
             }
@@ -158,9 +168,13 @@ async fn export_members(
         if !page.members.is_empty() {
             expires = page.expires;
         }
-        for MemberAnswer { member, value } in page.members {
+        for MemberAnswer { member, value, expires: member_expires } in page.members {
             let (key, member, expires) = (key.clone(), Some(member), expires.clone());
-            write(&Line { key, member, value, expires, ttl_ms: None }, out)?;
+            let line = Line { key, member, value, expires, ttl_ms: None, member_expires: None };
+            write(&line, out)?;
+            if member_expires.is_some() {
+                write(&Line { value: None, member_expires, ..line }, out)?;
+            }
             exported = 1;
         }
         if let Some(next) = page.next {
@@ -169,7 +183,17 @@ async fn export_members(
         }
         if expires.is_some() {
             let key = key.clone();
-            write(&Line { key, member: None, value: None, expires, ttl_ms: None }, out)?;
+            write(
+                &Line {
+                    key,
+                    member: None,
+                    value: None,
+                    expires,
+                    ttl_ms: None,
+                    member_expires: None,
+                },
+                out,
+            )?;
         }
         return Ok(exported);
     }

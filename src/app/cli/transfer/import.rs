@@ -198,7 +198,7 @@ fn operation(line: &[u8], before: Option<(u64, bool)>) -> Result<Parsed, String>
         format!("{}; {FORM}", said.split(" at line ").next().unwrap_or_default())
     };
     let line: Line<'_> = serde_json::from_slice(line).map_err(said)?;
-    let Line { key, member, value, expires, ttl_ms } = line;
+    let Line { key, member, value, expires, ttl_ms, member_expires } = line;
     let time = |expires: String| {
         expires.parse::<jiff::Timestamp>().map_err(|_| format!("invalid time {expires:?}; {FORM}"))
     };
@@ -209,17 +209,22 @@ fn operation(line: &[u8], before: Option<(u64, bool)>) -> Result<Parsed, String>
     if !ends_members && expires.is_some_and(|expires| expires <= jiff::Timestamp::now()) {
         return Ok((hash, None));
     }
-    // Only whole keys expire. A line of its own does that.
-    let expires = expires.filter(|_| member.is_none());
+    // A key with members gets its expiry from a line of its own, and so does a field.
+    let member_expires = member_expires.map(time).transpose()?;
+    let expires = if member.is_some() { member_expires } else { expires };
     let ttl_ms = ttl_ms.filter(|_| expires.is_none());
     let call = match (&member, &value) {
+        (Some(_), None) if member_expires.is_some() => "expire",
+        _ if member_expires.is_some() => {
+            return Err(r#""member_expires" needs a "member" and no "value""#.to_owned());
+        }
         (None, None) if expires.is_none() && ttl_ms.is_none() => {
             return Err(format!("missing field `value`; {FORM}"));
         }
         (None, None) => "expire",
         _ => "add",
     };
-    let line = Line { key, member, value, expires: None, ttl_ms };
+    let line = Line { key, member, value, expires: None, ttl_ms, member_expires: None };
     let mut operation = json!({ call: &line }).to_string();
     if operation.len() > MAX_LARGE_BODY_BYTES - 2 * BATCH_BYTES {
         // Text with many control characters is up to six times as long in JSON. Redis clients see no difference.
@@ -227,7 +232,7 @@ fn operation(line: &[u8], before: Option<(u64, bool)>) -> Result<Parsed, String>
         let value = line.value.as_ref().map(|value| match value {
             JsonValue::Bytes(bytes) => JsonValue::Bytes(binary(bytes)),
             JsonValue::Element(bytes) => JsonValue::Element(binary(bytes)),
-            JsonValue::Score(score) => JsonValue::Score(*score),
+            other => other.clone(),
         });
         let member = line.member.as_ref().map(binary);
         operation = json!({ call: Line { member, value, ..line } }).to_string();

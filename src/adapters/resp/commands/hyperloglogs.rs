@@ -1,0 +1,79 @@
+//! Commands for `HyperLogLog`s.
+
+use crate::adapters::resp::protocol::reply::CommandError;
+use crate::domain::data::PageWrite;
+use crate::domain::data::hyperloglog::{HyperLogLog, InvalidSketch, Union};
+use crate::domain::{Key, Record};
+
+use super::context::{Context, Done};
+use super::events::Class;
+use super::strings::rewrite;
+
+fn sketch<'a>(
+    ctx: &Context<'_>,
+    record: Option<&'a Record>,
+) -> Result<HyperLogLog<'a>, CommandError> {
+    let sketch = record.map(|record| HyperLogLog::of(record, ctx.data.now())).transpose();
+    sketch.map(Option::unwrap_or_default).map_err(|invalid| {
+        CommandError::new(match invalid {
+            InvalidSketch::OtherString => "WRONGTYPE Key is not a valid HyperLogLog string value.",
+            InvalidSketch::Corrupted => "INVALIDOBJ Corrupted HLL object detected",
+        })
+    })
+}
+
+fn union(ctx: &mut Context<'_>, names: &[&[u8]]) -> Result<Union, CommandError> {
+    let mut union = Union::default();
+    for name in names {
+        if let Some(record) = ctx.string(&ctx.key(name)?)? {
+            union.include(&sketch(ctx, Some(&record))?);
+        }
+    }
+    Ok(union)
+}
+
+/// Returns whether there was anything to write.
+fn write(
+    ctx: &mut Context<'_>,
+    key: &Key,
+    sketch: &HyperLogLog<'_>,
+    pages: Vec<PageWrite>,
+) -> Result<bool, CommandError> {
+    if pages.is_empty() {
+        return Ok(false);
+    }
+    if let Some(bytes) = sketch.edited() {
+        rewrite(ctx, key, bytes)?;
+    }
+    ctx.data.write_pages(key, pages)?;
+    Ok(true)
+}
+
+pub(crate) fn pfadd(ctx: &mut Context<'_>, args: &[&[u8]]) -> Done {
+    let key = ctx.key(args[1])?;
+    let record = ctx.string(&key)?;
+    let sketch = sketch(ctx, record.as_ref())?;
+    let is_changed = write(ctx, &key, &sketch, sketch.add(&args[2..]))?;
+    if is_changed {
+        ctx.notify(Class::String, "pfadd", &key);
+    }
+    ctx.reply.boolean(is_changed);
+    Ok(())
+}
+
+pub(crate) fn pfcount(ctx: &mut Context<'_>, args: &[&[u8]]) -> Done {
+    let count = union(ctx, &args[1..])?.count();
+    ctx.reply.integer(count);
+    Ok(())
+}
+
+pub(crate) fn pfmerge(ctx: &mut Context<'_>, args: &[&[u8]]) -> Done {
+    let key = ctx.key(args[1])?;
+    let record = ctx.string(&key)?;
+    let sketch = sketch(ctx, record.as_ref())?;
+    let pages = sketch.add_union(&union(ctx, &args[2..])?);
+    write(ctx, &key, &sketch, pages)?;
+    ctx.notify(Class::String, "pfadd", &key);
+    ctx.reply.ok();
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! `XINFO`: describes a stream, its groups and their consumers.
+
+use crate::adapters::resp::commands::context::{Context, Done, integer, is};
+use crate::adapters::resp::protocol::reply::{CommandError, Reply};
+use crate::domain::data::stream::{Group, Stream, StreamId};
+
+use super::groups::{Subcommand, idle, no_group_in, subcommand, wrong_options};
+
+/// How many entries `FULL` lists, unless the client gives a count.
+const DEFAULT_COUNT: usize = 10;
+
+const XINFO: &[Subcommand] = &[
+    ("stream", -3, "<key> [FULL [COUNT <count>]]"),
+    ("groups", 3, "<key>"),
+    ("consumers", 4, "<key> <group>"),
+    ("help", 2, ""),
+];
+
+pub(crate) fn xinfo(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
+    let Some(name) = subcommand(&mut c.reply, a, XINFO)? else { return Ok(()) };
+    let stream = c.stream(&c.key(a[2])?)?;
+    match (name, &a[3..]) {
+        _ if !stream.exists() => return Err(CommandError::NO_SUCH_KEY),
+        ("groups", _) => groups(&mut c.reply, &stream),
+        ("consumers", _) => {
+            consumers(c, &stream.group(a[3]).ok_or_else(|| no_group_in(a[2], a[3]))?);
+        }
+        (_, []) => summary(&mut c.reply, &stream),
+        (_, [word]) if is(word, "FULL") => full(&mut c.reply, &stream, DEFAULT_COUNT),
+        (_, [word, name, count]) if is(word, "FULL") && is(name, "COUNT") => {
+            let count = usize::try_from(integer(count)?).unwrap_or(DEFAULT_COUNT);
+            full(&mut c.reply, &stream, if count == 0 { usize::MAX } else { count });
+        }
+        _ => return Err(wrong_options(a)),
+    }
+    Ok(())
+}
+
+/// Writes the name of a field. Its value has to follow.
+fn field<'r>(reply: &'r mut Reply, name: &str) -> &'r mut Reply {
+    reply.bulk(name);
+    reply
+}
+
+/// Begins the map of a stream, which has so many fields more.
+fn totals(reply: &mut Reply, stream: &Stream, more: usize) {
+    let totals = stream.totals();
+    reply.map(7 + more);
+    field(reply, "length").count(stream.length());
+    // Clients expect these fields. There is no such tree.
+    field(reply, "radix-tree-keys").count(0);
+    field(reply, "radix-tree-nodes").count(0);
+    field(reply, "last-generated-id").id(totals.last_id);
+    field(reply, "max-deleted-entry-id").id(totals.max_deleted);
+    field(reply, "entries-added").integer(totals.added);
+    field(reply, "recorded-first-entry-id").id(stream.first().map_or(StreamId::ZERO, |it| it.id));
+}
+
+fn summary(reply: &mut Reply, stream: &Stream) {
+    totals(reply, stream, 3);
+    field(reply, "groups").count(stream.groups().count());
+    for (name, entry) in [("first-entry", stream.first()), ("last-entry", stream.last())] {
+        match entry {
+            Some(entry) => field(reply, name).entry(&entry),
+            None => field(reply, name).null(),
+        }
+    }
+}
+
+fn full(reply: &mut Reply, stream: &Stream, count: usize) {
+    totals(reply, stream, 2);
+    let entries: Vec<_> = stream.after(StreamId::ZERO, StreamId::MAX).take(count).collect();
+    field(reply, "entries").entries(&entries);
+    field(reply, "groups").array(stream.groups().count());
+    for group in stream.groups() {
+        reply.map(7);
+        field(reply, "name").bulk(&group.name);
+        progress(reply, &group);
+        pending(reply, &group, None, count);
+        field(reply, "consumers").array(group.consumers().count());
+        for (name, consumer) in group.consumers() {
+            reply.map(5);
+            field(reply, "name").bulk(&name);
+            field(reply, "seen-time").integer(consumer.seen);
+            field(reply, "active-time").integer(consumer.active.unwrap_or(-1));
+            pending(reply, &group, Some(&name), count);
+        }
+    }
+}
+
+/// Three fields.
+fn progress(reply: &mut Reply, group: &Group<'_>) {
+    field(reply, "last-delivered-id").id(group.last_id());
+    for (name, count) in [("entries-read", group.entries_read()), ("lag", group.lag())] {
+        match count {
+            Some(count) => field(reply, name).integer(count),
+            None => field(reply, name).null(),
+        }
+    }
+}
+
+/// Two fields.
+fn pending(reply: &mut Reply, group: &Group<'_>, consumer: Option<&[u8]>, count: usize) {
+    let all = group.pending_in(StreamId::ZERO..=StreamId::MAX, consumer);
+    let listed: Vec<_> = all.take(count).collect();
+    field(reply, "pel-count").count(group.count_pending(consumer));
+    field(reply, "pending").array(listed.len());
+    for pending in listed {
+        reply.array(3 + usize::from(consumer.is_none()));
+        reply.id(pending.id);
+        if consumer.is_none() {
+            reply.bulk(pending.consumer);
+        }
+        reply.integer(pending.time);
+        reply.integer(pending.deliveries);
+    }
+}
+
+fn groups(reply: &mut Reply, stream: &Stream) {
+    let groups: Vec<_> = stream.groups().collect();
+    reply.array(groups.len());
+    for group in groups {
+        reply.map(6);
+        field(reply, "name").bulk(&group.name);
+        field(reply, "consumers").count(group.count_consumers());
+        field(reply, "pending").count(group.count_pending(None));
+        progress(reply, &group);
+    }
+}
+
+fn consumers(c: &mut Context<'_>, group: &Group<'_>) {
+    let consumers: Vec<_> = group.consumers().collect();
+    c.reply.array(consumers.len());
+    for (name, consumer) in consumers {
+        let inactive = consumer.active.map_or(-1, |active| idle(c, active));
+        let (idle, reply) = (idle(c, consumer.seen), &mut c.reply);
+        reply.map(4);
+        field(reply, "name").bulk(&name);
+        field(reply, "pending").count(group.count_pending(Some(&name)));
+        field(reply, "idle").integer(idle);
+        field(reply, "inactive").integer(inactive);
+    }
+}

@@ -1,0 +1,52 @@
+//! The names of subcommands, for statistics, `HELP` and `COMMAND LIST`.
+
+use std::sync::LazyLock;
+
+use crate::adapters::resp::protocol::reply::Reply;
+
+use super::command::Command;
+use super::table::COMMANDS;
+
+/// Each also has `help`.
+const NAMES: &[(&str, &str)] = &[
+    ("acl", "whoami"),
+    (
+        "client",
+        "caching getname getredir id info kill list no-evict no-touch reply setinfo setname tracking trackinginfo unblock",
+    ),
+    ("cluster", ""),
+    ("command", "count docs getkeys info list"),
+    ("config", "get resetstat rewrite set"),
+    ("function", "delete dump flush kill list load restore stats"),
+    ("latency", "doctor histogram history latest reset"),
+    ("memory", "usage"),
+    ("module", "list"),
+    ("object", "encoding freq idletime refcount"),
+    ("pubsub", "channels numpat numsub shardchannels shardnumsub"),
+    ("script", "exists flush kill load"),
+    ("slowlog", "get len reset"),
+    ("xgroup", "create createconsumer delconsumer destroy setid"),
+    ("xinfo", "consumers groups stream"),
+];
+
+/// The name of each command, followed by those of its subcommands, such as `client|list`.
+pub(crate) static FULL_NAMES: LazyLock<Vec<(String, &Command)>> = LazyLock::new(|| {
+    let mut all = Vec::new();
+    for command in COMMANDS {
+        all.push((command.name.to_owned(), command));
+        all.extend(subcommands(command.name).map(|it| (format!("{}|{it}", command.name), command)));
+    }
+    all
+});
+
+pub(crate) fn subcommands(command: &str) -> impl Iterator<Item = &'static str> {
+    let names = NAMES.iter().find(|(of, _)| *of == command);
+    names.into_iter().flat_map(|(_, names)| names.split_whitespace().chain(["help"]))
+}
+
+/// The reply to the subcommand `HELP`.
+pub(crate) fn push_help(reply: &mut Reply, command: &str) {
+    reply.array(1 + subcommands(command).count());
+    reply.simple(&format!("{} <subcommand> [<arg> ...]. Subcommands are:", command.to_uppercase()));
+    subcommands(command).for_each(|name| reply.simple(&name.to_uppercase()));
+}

@@ -1,0 +1,289 @@
+//! `Trackers`: which clients of this node cache which keys, and the invalidations for them.
+//!
+//! Every node holds every key. So a node needs no messages to learn of a change: it watches its own store. That covers writes
+//! through other nodes, repairs, expiry and eviction alike, and a failover loses nothing. `tracking.rs` has the commands.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::adapters::resp::commands::report::Report;
+use crate::adapters::resp::protocol::reply::CommandError;
+use crate::domain::{Key, Version, without_database};
+use crate::ports::{ClientApi, Invalidation};
+
+use super::clients::ClientInfo;
+use super::messages::Delivery;
+use super::session::held_bytes;
+use super::shared::{REDIRECTED, decode_texts, encode_texts};
+
+/// The memory for the tracked keys of all clients. Beyond it, keys are invalidated although they have not changed.
+const MAX_BYTES: usize = 64 << 20;
+
+/// How many different prefixes all clients may have. Each change is compared with all of them.
+const MAX_PREFIXES: usize = 1_024;
+
+/// How many changes are held back for a client with `NOLOOP`. It is told of further ones, even if they are its own.
+const MAX_HELD: usize = 16_384;
+
+/// The memory for invalidations that wait to be sent to other nodes.
+const MAX_OUTGOING_BYTES: usize = 32 << 20;
+
+/// Who gets the invalidations of a client.
+#[derive(Clone)]
+pub(super) enum Target {
+    Here(Arc<ClientInfo>),
+    /// The client of another node with this id.
+    Remote(u64),
+}
+
+pub(crate) struct Trackers {
+    /// Whether there are any. Writes look at this without the lock.
+    is_on: AtomicBool,
+    table: Mutex<Table>,
+}
+
+type Ids = BTreeSet<u64>;
+
+#[derive(Default)]
+struct Table {
+    clients: BTreeMap<u64, Tracker>,
+    /// As in Redis, a name stands for its keys in all databases.
+    keys: BTreeMap<Bytes, Ids>,
+    prefixes: BTreeMap<Bytes, Ids>,
+    bytes: usize,
+    /// `tracking-table-max-keys`. 0 means no limit.
+    max_keys: usize,
+    /// The key that last had to make room. They take turns.
+    hand: Bytes,
+    /// For other nodes: whose invalidation it is, the id of its target, and the names.
+    outgoing: Vec<(Arc<ClientInfo>, u64, Bytes)>,
+    outgoing_bytes: usize,
+    has_outgoing: Arc<Notify>,
+}
+
+struct Tracker {
+    client: Arc<ClientInfo>,
+    target: Target,
+    keys: BTreeSet<Bytes>,
+    /// Changes that came while the client was writing. Its report will say which are its own.
+    held: Option<Vec<(Key, Version)>>,
+}
+
+impl Default for Trackers {
+    fn default() -> Self {
+        Self {
+            is_on: false.into(),
+            table: Table { max_keys: 1_000_000, ..Table::default() }.into(),
+        }
+    }
+}
+
+impl Trackers {
+    pub(super) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::SeqCst)
+    }
+
+    /// Begins to track for a client, or changes its target and adds prefixes.
+    pub(super) fn start(
+        &self,
+        client: &Arc<ClientInfo>,
+        target: Target,
+        prefixes: &[Bytes],
+    ) -> Result<(), CommandError> {
+        let mut table = self.table.lock();
+        let new = prefixes.iter().filter(|it| !table.prefixes.contains_key(*it)).count();
+        if table.prefixes.len() + new > MAX_PREFIXES {
+            return Err(format!(
+                "ERR the clients of a node can track at most {MAX_PREFIXES} prefixes"
+            )
+            .into());
+        }
+        for prefix in prefixes {
+            table.prefixes.entry(prefix.clone()).or_default().insert(client.id);
+        }
+        let (keys, held) =
+            table.clients.remove(&client.id).map(|it| (it.keys, it.held)).unwrap_or_default();
+        table.clients.insert(client.id, Tracker { client: Arc::clone(client), target, keys, held });
+        self.is_on.store(true, Ordering::SeqCst);
+        Ok(())
+    }
+
+    pub(super) fn stop(&self, id: u64) {
+        let mut table = self.table.lock();
+        for name in table.clients.remove(&id).into_iter().flat_map(|it| it.keys) {
+            table.forget(id, &name);
+        }
+        table.prefixes.retain(|_, ids| !(ids.remove(&id) && ids.is_empty()));
+        self.is_on.store(!table.clients.is_empty(), Ordering::SeqCst);
+    }
+
+    /// The client is told of the next change of each of these keys.
+    pub(super) fn remember<'a>(&self, id: u64, keys: impl Iterator<Item = &'a Key>) {
+        let table = &mut *self.table.lock();
+        let Some(tracker) = table.clients.get_mut(&id) else { return };
+        for name in keys.map(name_of).filter(|name| tracker.keys.insert(name.clone())) {
+            table.bytes += held_bytes(&name);
+            table.keys.entry(name).or_default().insert(id);
+        }
+        table.make_room();
+    }
+
+    /// Tells all clients that it concerns, or `only` this one.
+    pub(super) fn invalidate(&self, stale: Invalidation<'_>, only: Option<u64>) {
+        let mut table = self.table.lock();
+        if let Invalidation::Keys(changes) = stale {
+            return table.invalidate(changes, only);
+        }
+        let ids = only.map_or_else(|| table.clients.keys().copied().collect(), |id| vec![id]);
+        for id in ids {
+            let keys = table.clients.get_mut(&id).map(|it| std::mem::take(&mut it.keys));
+            keys.into_iter().flatten().for_each(|name| table.forget(id, &name));
+            table.send(id, Vec::new());
+        }
+    }
+
+    /// Holds back the writes that concern a client, until they are [released](Self::release).
+    pub(super) fn hold(&self, id: u64) {
+        if let Some(tracker) = self.table.lock().clients.get_mut(&id) {
+            tracker.held.get_or_insert_default();
+        }
+    }
+
+    /// Tells a client of the writes that were held back, except for its own.
+    pub(super) fn release(&self, id: u64, report: &Report) {
+        let mut table = self.table.lock();
+        let Some(held) = table.clients.get_mut(&id).and_then(|it| it.held.take()) else { return };
+        let of_others = held.iter().filter(|(key, version)| !report.has_written(key, *version));
+        table.invalidate(&of_others.map(|(key, _)| (key, None)).collect::<Vec<_>>(), Some(id));
+    }
+
+    pub(super) fn max_keys(&self) -> usize {
+        self.table.lock().max_keys
+    }
+
+    pub(super) fn set_max_keys(&self, max_keys: usize) {
+        let mut table = self.table.lock();
+        table.max_keys = max_keys;
+        table.make_room();
+    }
+
+    /// The number of clients, of keys, of pairs of the two, and of prefixes.
+    pub(super) fn counts(&self) -> [usize; 4] {
+        let table = self.table.lock();
+        let pairs = table.clients.values().map(|it| it.keys.len()).sum();
+        [table.clients.len(), table.keys.len(), pairs, table.prefixes.len()]
+    }
+
+    /// Sends invalidations to targets on other nodes. If one is not confirmed, its client is disconnected. Never returns.
+    pub(super) async fn keep_forwarding(&self, api: &dyn ClientApi) {
+        let has_outgoing = Arc::clone(&self.table.lock().has_outgoing);
+        loop {
+            has_outgoing.notified().await;
+            let outgoing = {
+                let mut table = self.table.lock();
+                table.outgoing_bytes = 0;
+                std::mem::take(&mut table.outgoing)
+            };
+            let mut texts = vec![Bytes::from_static(REDIRECTED)];
+            for (_, target, names) in &outgoing {
+                texts.extend([Bytes::copy_from_slice(&target.to_be_bytes()), names.clone()]);
+            }
+            let answers = api.ask_all(encode_texts(&texts)).await;
+            let reached: BTreeSet<Bytes> = answers.iter().flat_map(decode_texts).collect();
+            for (client, target, _) in outgoing {
+                if !reached.contains(&target.to_be_bytes()[..]) {
+                    client.kill.cancel();
+                }
+            }
+        }
+    }
+}
+
+impl Table {
+    fn invalidate(&mut self, changes: &[(&Key, Option<Version>)], only: Option<u64>) {
+        // As in Redis, a client gets one message for each prefix.
+        let mut broadcasts = BTreeMap::<_, BTreeSet<Bytes>>::new();
+        for (key, version) in changes {
+            let name = without_database(key.as_bytes());
+            let mut is_told = |id: &u64| {
+                only.is_none_or(|only| only == *id)
+                    && self.clients.get_mut(id).is_some_and(|it| !it.try_hold(key, *version))
+            };
+            for (prefix, ids) in self.prefixes.iter().filter(|(it, _)| name.starts_with(it)) {
+                for id in ids.iter().copied().filter(&mut is_told) {
+                    broadcasts.entry((id, prefix.clone())).or_default().insert(name_of(key));
+                }
+            }
+            let readers: Vec<_> =
+                self.keys.get(name).into_iter().flatten().copied().filter(is_told).collect();
+            for id in readers {
+                self.forget(id, name);
+                self.send(id, vec![name_of(key)]);
+            }
+        }
+        for ((id, _), names) in broadcasts {
+            self.send(id, names.into_iter().collect());
+        }
+    }
+
+    fn forget(&mut self, id: u64, name: &[u8]) {
+        if let Some(tracker) = self.clients.get_mut(&id) {
+            tracker.keys.remove(name);
+        }
+        if let Some(ids) = self.keys.get_mut(name)
+            && ids.remove(&id)
+        {
+            self.bytes -= held_bytes(name);
+            if ids.is_empty() {
+                self.keys.remove(name);
+            }
+        }
+    }
+
+    fn make_room(&mut self) {
+        while self.bytes > MAX_BYTES || (1..self.keys.len()).contains(&self.max_keys) {
+            let behind = self.keys.range(self.hand.clone()..).find(|(name, _)| **name != self.hand);
+            let Some((name, ids)) = behind.or(self.keys.first_key_value()) else { return };
+            let name = name.clone();
+            for id in ids.clone() {
+                self.forget(id, &name);
+                self.send(id, vec![name.clone()]);
+            }
+            self.hand = name;
+        }
+    }
+
+    fn send(&mut self, id: u64, names: Vec<Bytes>) {
+        let Some(Tracker { client, target, .. }) = self.clients.get(&id) else { return };
+        match target {
+            Target::Here(target) if target.is_gone() => {
+                client.deliver(Delivery::BrokenRedirect(target.id));
+            }
+            Target::Here(target) => target.deliver(Delivery::Invalidation(names)),
+            Target::Remote(_) if self.outgoing_bytes > MAX_OUTGOING_BYTES => client.kill.cancel(),
+            Target::Remote(target) => {
+                let names = encode_texts(&names);
+                self.outgoing_bytes += held_bytes(&names);
+                self.outgoing.push((Arc::clone(client), *target, names));
+                self.has_outgoing.notify_one();
+            }
+        }
+    }
+}
+
+impl Tracker {
+    /// Holds a change back if it may be the client's own.
+    fn try_hold(&mut self, key: &Key, version: Option<Version>) -> bool {
+        let held = self.held.as_mut().filter(|held| held.len() < MAX_HELD);
+        held.zip(version).map(|(held, version)| held.push((key.clone(), version))).is_some()
+    }
+}
+
+fn name_of(key: &Key) -> Bytes {
+    Bytes::copy_from_slice(without_database(key.as_bytes()))
+}

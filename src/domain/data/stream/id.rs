@@ -1,0 +1,97 @@
+//! The ids of the entries of a stream.
+
+use std::fmt;
+
+use crate::domain::varint::{self, Reader};
+
+/// The id of an entry: milliseconds, and a sequence number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct StreamId(pub u64, pub u64);
+
+/// The id that a client wants for a new entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NewId {
+    /// One from the clock.
+    Generated,
+    /// The next one with these milliseconds.
+    Within(u64),
+    /// This one.
+    Exact(StreamId),
+}
+
+impl StreamId {
+    /// The smallest id. No entry has it.
+    pub const ZERO: Self = Self(0, 0);
+    /// The largest id.
+    pub const MAX: Self = Self(u64::MAX, u64::MAX);
+
+    /// Parses `5-1`, or `5` with this sequence number.
+    pub fn parse(text: &[u8], default_sequence: u64) -> Option<Self> {
+        let text = std::str::from_utf8(text).ok()?;
+        Some(match text.split_once('-') {
+            Some((ms, sequence)) => Self(ms.parse().ok()?, sequence.parse().ok()?),
+            None => Self(text.parse().ok()?, default_sequence),
+        })
+    }
+
+    /// The next larger id.
+    pub fn next(self) -> Option<Self> {
+        self.number().checked_add(1).map(Self::of_number)
+    }
+
+    /// The next smaller id.
+    pub fn previous(self) -> Option<Self> {
+        self.number().checked_sub(1).map(Self::of_number)
+    }
+
+    fn number(self) -> u128 {
+        u128::from(self.0) << 64 | u128::from(self.1)
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "it takes the two halves")]
+    const fn of_number(number: u128) -> Self {
+        Self((number >> 64) as u64, number as u64)
+    }
+
+    /// The bytes are in the order of the ids.
+    pub(super) fn to_bytes(self) -> [u8; 16] {
+        self.number().to_be_bytes()
+    }
+
+    /// The id at the end of a name.
+    pub(super) fn at_end_of(name: &[u8]) -> Self {
+        Self::of_number(name.last_chunk().copied().map_or(0, u128::from_be_bytes))
+    }
+
+    pub(super) fn write(self, out: &mut Vec<u8>) {
+        varint::push(out, self.0);
+        varint::push(out, self.1);
+    }
+
+    pub(super) fn read(reader: &mut Reader<'_>) -> Self {
+        Self(reader.number(), reader.number())
+    }
+}
+
+impl fmt::Display for StreamId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.0, self.1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_are_parsed_and_counted_as_one_number() {
+        assert_eq!(StreamId::parse(b"5", 7), Some(StreamId(5, 7)));
+        assert_eq!(StreamId::parse(b"5-1", 7), Some(StreamId(5, 1)));
+        for wrong in ["", "-", "5-", "-1", "1-2-3", "18446744073709551616"] {
+            assert_eq!(StreamId::parse(wrong.as_bytes(), 0), None, "{wrong}");
+        }
+        assert_eq!(StreamId(5, u64::MAX).next(), Some(StreamId(6, 0)));
+        assert_eq!(StreamId(6, 0).previous(), Some(StreamId(5, u64::MAX)));
+        assert_eq!((StreamId::MAX.next(), StreamId::ZERO.previous()), (None, None));
+    }
+}
