@@ -35,7 +35,7 @@ WRITES_AT_ONCE = 100
 PERIODS = 15  # Rows in the table of memory. The last fifth of them must not exceed the others by much.
 BEFORE, DOWN, AFTER = range(3)
 GIVEN_UP = "no longer waiting for this member"
-MAX_FLUSH_SECONDS, IDLE_SECONDS = 0.1, 15
+MAX_FLUSH_SECONDS, IDLE_SECONDS = 0.1, 8
 
 
 def is_unknown(reply):
@@ -366,10 +366,9 @@ SHAPES = [
 
 def honest(report, arguments):
     report.text("## Counted and resident memory")
-    report.text("One node, in MB above the empty node. The peak of `used_memory` must be within a fifth of the resident memory. In a cache, "
-                "tombstones come and go in waves, and the allocator keeps their memory for the next one. `FLUSHALL` must reply "
+    report.text("One node, in MB above the empty node. `used_memory` must be within a fifth of the resident memory. `FLUSHALL` must reply "
                 f"within {MAX_FLUSH_SECONDS * 1e3:.0f} ms. After {IDLE_SECONDS} idle seconds, at most a fifth of it may remain.")
-    report.table("data", "items written", "`used_memory` in the end", "its peak", "resident", "ratio", "`FLUSHALL`", "resident after it", "holds")
+    report.table("data", "items written", "`used_memory`", "resident", "ratio", "`FLUSHALL`", "resident after it", "holds")
     for name, item_bytes, commands in [shape for shape in SHAPES if any(part in shape[0] for part in arguments.only)]:
         options = ["--max-memory", f"{arguments.megabytes}MiB", "--eviction", "allkeys-lru"] if name == CACHE else ["--tombstone-grace", "1h"]
         count, at_once = arguments.megabytes * 1_000_000 // item_bytes, max(1, min(200, 100_000 // item_bytes))
@@ -381,11 +380,8 @@ def honest(report, arguments):
                 connection.run(commands(range(at_once)))
             time.sleep(2)
             used_before, resident_before = connection.info("used_memory"), node.resident_bytes()
-            peak = 0
             for first in range(0, count, at_once):
                 connection.run(commands(range(first, min(first + at_once, count))))
-                if first % (10 * at_once) == 0:
-                    peak = max(peak, connection.info("used_memory") - used_before)
             time.sleep(2)
             used, resident = connection.info("used_memory") - used_before, node.resident_bytes() - resident_before
             begun = time.monotonic()
@@ -393,9 +389,8 @@ def honest(report, arguments):
             seconds = time.monotonic() - begun
             time.sleep(IDLE_SECONDS)
             left = node.resident_bytes() - resident_before
-        peak = max(peak, used)
-        holds = abs(peak - resident) <= resident / 5 and seconds <= MAX_FLUSH_SECONDS and left <= resident / 5
-        report.check(holds, name, f"{count:,}", f"{used / 1e6:.1f}", f"{peak / 1e6:.1f}", f"{resident / 1e6:.1f}", f"{peak / max(resident, 1):.2f}",
+        holds = abs(used - resident) <= resident / 5 and seconds <= MAX_FLUSH_SECONDS and left <= resident / 5
+        report.check(holds, name, f"{count:,}", f"{used / 1e6:.1f}", f"{resident / 1e6:.1f}", f"{used / max(resident, 1):.2f}",
                      f"{seconds * 1e3:,.1f} ms", f"{left / 1e6:.1f}")
 
 
