@@ -16,6 +16,7 @@ use crate::domain::data::string;
 
 use super::context::{Context, Done, is};
 use super::scripting::key_count;
+use super::subcommands::{push_help, wrong_options};
 
 /// How long all libraries may be together, in bytes. They are never evicted.
 const MAX_BYTES: usize = 32 << 20;
@@ -81,18 +82,8 @@ fn run_subcommand(c: &mut Context<'_>, name: &[u8], a: &[&[u8]]) -> Done {
         (b"KILL", []) => {
             return Err(CommandError::new("NOTBUSY No scripts in execution right now."));
         }
-        (b"HELP", []) => c.reply.strings(&[
-            "FUNCTION <subcommand> [<arg> ...]. Subcommands are:",
-            "LOAD [REPLACE] <code> | DELETE <library> | LIST [LIBRARYNAME <pattern>] [WITHCODE]",
-            "DUMP | RESTORE <payload> [FLUSH|APPEND|REPLACE] | FLUSH | STATS | KILL",
-        ]),
-        _ => {
-            let name = String::from_utf8_lossy(name);
-            let text = format!(
-                "ERR unknown subcommand or wrong number of arguments for '{name:.128}'. Try FUNCTION HELP."
-            );
-            return Err(text.into());
-        }
+        (b"HELP", []) => push_help(&mut c.reply, "function"),
+        _ => return Err(wrong_options("function", name)),
     }
     Ok(())
 }

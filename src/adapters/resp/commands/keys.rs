@@ -10,7 +10,7 @@ use super::databases;
 use super::events::Class;
 use super::lists::push_all;
 use super::strings::{after, invalid_expiry, type_name};
-use super::subcommands::push_help;
+use super::subcommands::{push_help, unknown_subcommand};
 
 pub(crate) fn del(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let mut count = 0;
@@ -252,7 +252,7 @@ pub(crate) fn object(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         b"REFCOUNT" => c.reply.integer(1),
         b"IDLETIME" => c.reply.integer(usage.idle(c.data.now()).as_secs().cast_signed()),
         b"FREQ" => c.reply.integer(usage.uses.into()),
-        _ => return Err(CommandError::new("ERR Unknown subcommand; try OBJECT HELP")),
+        _ => return Err(unknown_subcommand("object", a[1])),
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
         "every node accepts writes, and nodes join with --seed-node",
     ),
     ("server", "failover", "use lally failover"),
-    ("server", "swapdb", "databases cannot be exchanged"),
+    ("server", "swapdb", "the database is a part of each key, so all keys would be written again"),
     ("server", "save bgsave", "use lally backup"),
     (
         "server",
@@ -21,8 +21,9 @@ const REFUSED: &[(&str, &str, &str)] = &[
         "the log is compacted when it is worthwhile; use POST /admin/compact",
     ),
     ("server", "shutdown", "stop the process with a signal"),
-    ("server", "debug", "it is for the developers of Redis"),
-    ("connection", "asking", "Redis Cluster is not supported"),
+    ("generic", "waitaof", "fsync: always and write_quorum make each write wait for the disks"),
+    ("server", "debug pfdebug pfselftest lolwut", "it is for the developers of Redis"),
+    ("connection", "asking restore-asking", "Redis Cluster is not supported"),
 ];
 
 pub(crate) static REFUSED_COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {

@@ -6,6 +6,7 @@ use crate::adapters::resp::scripts::engine::{Call, sha1};
 use crate::adapters::resp::server::shared::{SCRIPT_LOADED, SCRIPTS_FLUSHED, encode_texts};
 
 use super::context::{Context, Done, is};
+use super::subcommands::{push_help, wrong_options};
 
 /// `EVAL`, `EVALSHA`, and those that only read.
 pub(crate) fn eval(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -61,16 +62,8 @@ pub(crate) fn script(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         (b"KILL", []) => {
             return Err(CommandError::new("NOTBUSY No scripts in execution right now."));
         }
-        (b"HELP", []) => {
-            c.reply.strings(&["SCRIPT LOAD <script> | EXISTS <sha1> ... | FLUSH | KILL"]);
-        }
-        (other, _) => {
-            let name = String::from_utf8_lossy(other).to_lowercase();
-            let text = format!(
-                "ERR unknown subcommand or wrong number of arguments for '{name}'. Try SCRIPT HELP."
-            );
-            return Err(text.into());
-        }
+        (b"HELP", []) => push_help(&mut c.reply, "script"),
+        _ => return Err(wrong_options("script", a[1])),
     }
     Ok(())
 }

@@ -2,9 +2,10 @@
 
 use std::sync::LazyLock;
 
-use crate::adapters::resp::protocol::reply::Reply;
+use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 
 use super::command::Command;
+use super::context::is;
 use super::table::COMMANDS;
 
 /// Each also has `help`.
@@ -49,4 +50,22 @@ pub(crate) fn push_help(reply: &mut Reply, command: &str) {
     reply.array(1 + subcommands(command).count());
     reply.simple(&format!("{} <subcommand> [<arg> ...]. Subcommands are:", command.to_uppercase()));
     subcommands(command).for_each(|name| reply.simple(&name.to_uppercase()));
+}
+
+/// The error for a subcommand that does not exist, or has the wrong number of arguments.
+pub(crate) fn unknown_subcommand(command: &str, name: &[u8]) -> CommandError {
+    if let Some(name) = subcommands(command).find(|known| is(name, known)) {
+        return format!("ERR wrong number of arguments for '{command}|{name}' command").into();
+    }
+    let (name, help) = (String::from_utf8_lossy(name), command.to_uppercase());
+    format!("ERR unknown subcommand '{name:.128}'. Try {help} HELP.").into()
+}
+
+/// The error for a subcommand with wrong options.
+pub(crate) fn wrong_options(command: &str, name: &[u8]) -> CommandError {
+    let (name, help) = (String::from_utf8_lossy(name), command.to_uppercase());
+    format!(
+        "ERR unknown subcommand or wrong number of arguments for '{name:.128}'. Try {help} HELP."
+    )
+    .into()
 }

@@ -2,9 +2,11 @@
 //! waits for nobody.
 //!
 //! A node tells the others what has changed, with a number. One that has missed a number asks for everything. A node with
-//! subscribers reports every second. Otherwise they are no longer counted.
+//! subscribers reports every second. Otherwise they are no longer counted. Reports name the node and not the process, so that
+//! the subscribers from before a restart do not count twice.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -29,6 +31,7 @@ const FEW: usize = 32;
 
 #[derive(Default)]
 pub(crate) struct Census {
+    node: OnceLock<u64>,
     others: Mutex<BTreeMap<u64, Table>>,
     /// The number of the last report. Held while one is sent.
     reported: tokio::sync::Mutex<u64>,
@@ -137,6 +140,7 @@ impl Shared {
         if changes.is_empty() && (!renews || all == 0) {
             return;
         }
+        let node = self.census.node.get_or_init(|| api.cluster().node.member.id.as_u64());
         let mut changes = Some(changes).filter(|_| all > FEW);
         loop {
             *reported += 1;
@@ -144,7 +148,7 @@ impl Shared {
                 (changes.is_none(), |is_set| if is_set { vec![1] } else { Vec::new() });
             let mut texts = vec![
                 REPORT.to_vec(),
-                self.id.to_be_bytes().into(),
+                node.to_be_bytes().into(),
                 reported.to_be_bytes().into(),
                 flag(is_whole),
             ];

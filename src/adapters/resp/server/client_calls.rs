@@ -9,12 +9,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::adapters::resp::commands::context::{integer, is};
+use crate::adapters::resp::commands::context::{integer, is, refused};
+use crate::adapters::resp::commands::subcommands::unknown_subcommand;
 use crate::adapters::resp::protocol::reply::CommandError;
 
 use super::clients::{ClientInfo, Clients};
 use super::session::{ReplyMode, Services, Session};
-use super::session_calls::{client_text, unknown_subcommand};
+use super::session_calls::client_text;
 use super::shared::encode_texts;
 
 /// The first text of a question to other nodes about their clients. The arguments of `CLIENT` follow.
@@ -78,6 +79,12 @@ impl Session {
                 self.reply.ok();
             }
             (b"NO-EVICT" | b"NO-TOUCH", [_]) => return Err(CommandError::SYNTAX),
+            (b"PAUSE" | b"UNPAUSE", _) => {
+                return Err(refused(
+                    "client|pause",
+                    "lally failover moves the home node without a pause",
+                ));
+            }
             (b"GETREDIR", []) => self.reply.integer(self.redirect()),
             (b"TRACKING", [switch, options @ ..]) => self.set_tracking(switch, options).await?,
             (b"CACHING", [choice]) => self.set_caching(choice)?,

@@ -11,12 +11,13 @@ use std::str::FromStr;
 
 use crate::adapters::clients::slow_log;
 use crate::adapters::resp::commands::context::Done;
+use crate::adapters::resp::commands::subcommands::unknown_subcommand;
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::CommandError;
 use crate::domain::{DATABASES, Events, Eviction, InternalKey, MAX_VALUE_BYTES};
 
 use super::session::{Services, Session};
-use super::session_calls::{push_pairs, unknown_subcommand};
+use super::session_calls::push_pairs;
 
 /// The settings that `CONFIG SET` changes. The first two apply to the cluster.
 const POLICY: &str = "maxmemory-policy";

@@ -7,13 +7,13 @@
 
 use crate::adapters::resp::commands::command::{Command, Flags};
 use crate::adapters::resp::commands::context::{Done, integer, is};
-use crate::adapters::resp::commands::subcommands::FULL_NAMES;
+use crate::adapters::resp::commands::subcommands::{FULL_NAMES, unknown_subcommand};
 use crate::adapters::resp::commands::table::COMMANDS;
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 
 use super::session::Session;
-use super::session_calls::{push_pairs, unknown_subcommand};
+use super::session_calls::push_pairs;
 
 /// Commands in which a word, and not a number, says where keys are.
 const KEYS_BY_WORD: [&str; 6] =

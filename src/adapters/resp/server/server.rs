@@ -127,6 +127,8 @@ pub async fn serve(
     shutdown.close.run_until_cancelled(forwarding).await;
     connections.close();
     timeout(services.options.initial().drain, connections.wait()).await.ok();
+    // Its subscribers move to other nodes.
+    services.shared.report_subscriptions(services.api.as_ref(), false).await;
     Ok(())
 }
 

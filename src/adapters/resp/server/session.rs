@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::adapters::clients::access::{AccessControl, AuthorizedClient};
 use crate::adapters::clients::admission::RequestSlots;
@@ -27,7 +27,8 @@ use crate::adapters::resp::commands::watched::WatchedKeys;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::domain::{Access, Key};
 use crate::ports::{
-    ClientApi, Invalidation, Program, ProgramAnswer, RequestOptions, Transaction, Verdict,
+    ClientApi, ClientError, Invalidation, Program, ProgramAnswer, RequestOptions, Transaction,
+    Verdict,
 };
 
 use super::client_stream;
@@ -46,6 +47,9 @@ pub(super) const NO_PENDING_BYTES: CommandError = CommandError::new(
 /// How long a token may still be used after it was revoked.
 const CHECKED_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
+/// For so long after the start, commands wait for the node. Most clients give up on a reply after three seconds or more.
+const START_WAIT: Duration = Duration::from_millis(2_500);
+
 /// What all connections of a server use.
 pub(crate) struct Services {
     pub(crate) api: Arc<dyn ClientApi>,
@@ -57,6 +61,25 @@ pub(crate) struct Services {
     /// The path of the Unix socket. Empty if there is none.
     pub(crate) socket: String,
     pub(crate) since: Instant,
+}
+
+impl Services {
+    /// Runs a program. Just after the start, it waits until the node is ready: clients retry a connection, but many fail on `LOADING`.
+    pub(super) async fn run(
+        &self,
+        program: Arc<dyn Program>,
+        is_local: bool,
+    ) -> Result<ProgramAnswer, ClientError> {
+        let options = RequestOptions { is_local, ..RequestOptions::default() };
+        loop {
+            match self.api.run(Arc::clone(&program), options).await {
+                Err(ClientError::NotReady(_)) if self.since.elapsed() < START_WAIT => {
+                    Box::pin(sleep(START_WAIT / 200)).await;
+                }
+                result => return result,
+            }
+        }
+    }
 }
 
 /// Whether a connection goes on after a command.
@@ -306,13 +329,13 @@ impl Session {
     }
 
     async fn ask(&self, batch: Arc<Batch>) -> Result<ProgramAnswer, CommandError> {
-        let Services { api, metrics, options, .. } = &*self.services;
+        let Services { metrics, options, .. } = &*self.services;
         let slots = RequestSlots::new(&metrics.in_flight, options.max_in_flight());
         let _slot =
             slots.take().map_err(|error| CommandError::from(format!("BUSY {}", error.message)))?;
         // The home node may wake a client before this node has the entry.
         let is_local = (self.reads_locally && !self.is_waiting) || !batch.reads();
-        Ok(api.run(batch, RequestOptions { is_local, ..RequestOptions::default() }).await?)
+        Ok(self.services.run(batch, is_local).await?)
     }
 
     /// Counts the commands of a batch that are done. Each counts as if it had taken its share of the time.

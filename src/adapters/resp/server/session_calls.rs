@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep};
 use crate::adapters::resp::commands::command::SessionCall;
 use crate::adapters::resp::commands::context::{integer, is, positive};
 use crate::adapters::resp::commands::keys::database;
-use crate::adapters::resp::commands::subcommands::subcommands;
 use crate::adapters::resp::commands::watched::{REFUSED, ReadWatchedKeys, Watched};
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
@@ -282,14 +281,7 @@ impl Session {
         }
         self.check_room(keys.iter().map(|key| held_bytes(key.stored())).sum())?;
         let looking = Arc::new(ReadWatchedKeys(keys.clone()));
-        let answer = self
-            .services
-            .api
-            .run(
-                looking,
-                RequestOptions { is_local: self.reads_locally, ..RequestOptions::default() },
-            )
-            .await?;
+        let answer = self.services.run(looking, self.reads_locally).await?;
         let mut states = answer.reply;
         if states.try_get_u8() == Ok(REFUSED) {
             return Err(String::from_utf8_lossy(&states).into_owned().into());
@@ -362,14 +354,6 @@ pub(super) fn client_text(text: &[u8], what: &str) -> Result<String, CommandErro
     let text = std::str::from_utf8(text).ok().filter(|_| is_visible);
     let wrong = || format!("ERR {what} cannot contain spaces, newlines or special characters.");
     text.map(ToOwned::to_owned).ok_or_else(|| wrong().into())
-}
-
-pub(super) fn unknown_subcommand(command: &str, name: &[u8]) -> CommandError {
-    if let Some(name) = subcommands(command).find(|known| is(name, known)) {
-        return format!("ERR wrong number of arguments for '{command}|{name}' command").into();
-    }
-    let (name, help) = (String::from_utf8_lossy(name), command.to_uppercase());
-    format!("ERR unknown subcommand '{name}'. Try {help} HELP.").into()
 }
 
 /// For the methods in `info`.

@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use crate::adapters::resp::commands::command::Command;
 use crate::adapters::resp::commands::permissions::check_access;
+use crate::adapters::resp::commands::subcommands::unknown_subcommand;
 use crate::adapters::resp::commands::watched::WatchedKeys;
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::CommandError;
@@ -22,7 +23,6 @@ use crate::ports::RequestOptions;
 
 use super::messages::{Delivery, Kind, check_name};
 use super::session::{Flow, SENT_BYTES, Session, held_bytes};
-use super::session_calls::unknown_subcommand;
 use super::shared::Shared;
 
 /// The maximum number of channels and patterns of a client.

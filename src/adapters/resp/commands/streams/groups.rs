@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::adapters::resp::commands::context::{Context, Done, integer, is};
 use crate::adapters::resp::commands::events::Class;
+use crate::adapters::resp::commands::subcommands::{push_help, unknown_subcommand, wrong_options};
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::domain::Key;
@@ -13,49 +14,6 @@ use super::ids;
 
 /// `XAUTOCLAIM` looks at so many pending entries for each that it may return.
 const ATTEMPTS: usize = 10;
-
-const XGROUP: &[Subcommand] = &[
-    ("create", -5, "<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]"),
-    ("setid", -5, "<key> <group> <id|$> [ENTRIESREAD <count>]"),
-    ("destroy", 4, "<key> <group>"),
-    ("createconsumer", 5, "<key> <group> <consumer>"),
-    ("delconsumer", 5, "<key> <group> <consumer>"),
-    ("help", 2, ""),
-];
-
-/// A name, the number of arguments as for a command, and their description.
-pub(super) type Subcommand = (&'static str, i8, &'static str);
-
-/// The name of the subcommand in these arguments. `None` for `HELP`, which gets its reply here.
-pub(super) fn subcommand(
-    reply: &mut Reply,
-    a: &[&[u8]],
-    all: &[Subcommand],
-) -> Result<Option<&'static str>, CommandError> {
-    let command = || shown(a[0]).to_uppercase();
-    let unknown = || format!("ERR unknown subcommand '{}'. Try {} HELP.", shown(a[1]), command());
-    let &(name, arity, _) = all.iter().find(|it| is(a[1], it.0)).ok_or_else(unknown)?;
-    let least = usize::from(arity.unsigned_abs());
-    if a.len() < least || (arity > 0 && a.len() > least) {
-        let command = command().to_lowercase();
-        return Err(format!("ERR wrong number of arguments for '{command}|{name}' command").into());
-    }
-    if name != "help" {
-        return Ok(Some(name));
-    }
-    reply.array(all.len() + 1);
-    reply.simple(&format!("{} <subcommand> [<arg> ...]. Subcommands are:", command()));
-    for (name, _, arguments) in all {
-        reply.simple(format!("{} {arguments}", name.to_uppercase()).trim_end());
-    }
-    Ok(None)
-}
-
-pub(super) fn wrong_options(a: &[&[u8]]) -> CommandError {
-    let (command, name) = (shown(a[0]).to_uppercase(), shown(a[1]));
-    format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP.")
-        .into()
-}
 
 fn shown(name: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(name.get(..512).unwrap_or(name))
@@ -86,7 +44,15 @@ pub(super) fn touch(
 }
 
 pub(crate) fn xgroup(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let Some(name) = subcommand(&mut c.reply, a, XGROUP)? else { return Ok(()) };
+    let name = &*String::from_utf8_lossy(a[1]).to_ascii_lowercase();
+    match (name, a.len()) {
+        ("create" | "setid", 5..) | ("destroy", 4) | ("createconsumer" | "delconsumer", 5) => {}
+        ("help", 2) => {
+            push_help(&mut c.reply, "xgroup");
+            return Ok(());
+        }
+        _ => return Err(unknown_subcommand("xgroup", a[1])),
+    }
     let (mut options, mut creates, mut entries_read) = (a.iter().skip(5), false, None);
     while let Some(option) = options.next() {
         if is(option, "MKSTREAM") && name == "create" {
@@ -94,7 +60,7 @@ pub(crate) fn xgroup(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             continue;
         }
         let count = options.next().filter(|_| is(option, "ENTRIESREAD"));
-        entries_read = match integer(count.ok_or_else(|| wrong_options(a))?)? {
+        entries_read = match integer(count.ok_or_else(|| wrong_options("xgroup", a[1]))?)? {
             ..-1 => {
                 return Err(CommandError::new("ERR value for ENTRIESREAD must be positive or -1"));
             }

@@ -1,23 +1,25 @@
 //! `XINFO`: describes a stream, its groups and their consumers.
 
 use crate::adapters::resp::commands::context::{Context, Done, integer, is};
+use crate::adapters::resp::commands::subcommands::{push_help, unknown_subcommand, wrong_options};
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::domain::data::stream::{Group, Stream, StreamId};
 
-use super::groups::{Subcommand, idle, no_group_in, subcommand, wrong_options};
+use super::groups::{idle, no_group_in};
 
 /// How many entries `FULL` lists, unless the client gives a count.
 const DEFAULT_COUNT: usize = 10;
 
-const XINFO: &[Subcommand] = &[
-    ("stream", -3, "<key> [FULL [COUNT <count>]]"),
-    ("groups", 3, "<key>"),
-    ("consumers", 4, "<key> <group>"),
-    ("help", 2, ""),
-];
-
 pub(crate) fn xinfo(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let Some(name) = subcommand(&mut c.reply, a, XINFO)? else { return Ok(()) };
+    let name = &*String::from_utf8_lossy(a[1]).to_ascii_lowercase();
+    match (name, a.len()) {
+        ("stream", 3..) | ("groups", 3) | ("consumers", 4) => {}
+        ("help", 2) => {
+            push_help(&mut c.reply, "xinfo");
+            return Ok(());
+        }
+        _ => return Err(unknown_subcommand("xinfo", a[1])),
+    }
     let stream = c.stream(&c.key(a[2])?)?;
     match (name, &a[3..]) {
         _ if !stream.exists() => return Err(CommandError::NO_SUCH_KEY),
@@ -31,7 +33,7 @@ pub(crate) fn xinfo(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             let count = usize::try_from(integer(count)?).unwrap_or(DEFAULT_COUNT);
             full(&mut c.reply, &stream, if count == 0 { usize::MAX } else { count });
         }
-        _ => return Err(wrong_options(a)),
+        _ => return Err(wrong_options("xinfo", a[1])),
     }
     Ok(())
 }
