@@ -124,7 +124,8 @@ def measure_commands(arguments):
     """For each line: how it grows, and for each size the ratio and the two times."""
     lines = (pathlib.Path(__file__).parent / "commands.txt").read_text().splitlines()
     cases = [line.split(" | ") for line in lines if not line.startswith("#")]
-    cases = [case for case in cases if any(part in case[1] for part in arguments.only)]
+    # Redis 7.4 has no IFEQ.
+    cases = [case for case in cases if any(part in case[1] for part in arguments.only) and "IFEQ" not in case[1]]
     version = re.search(r"v=(\d+)\.(\d+)", subprocess.check_output(["redis-server", "--version"], text=True))
     has_field_expiry = tuple(map(int, version.groups())) >= (7, 4)
     if not has_field_expiry:

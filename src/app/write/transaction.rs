@@ -14,6 +14,7 @@ use crate::app::hooks::chain::check_policy;
 use crate::app::replica::keyspace::Replacement;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::settings::RequestLimits;
+use crate::domain::data::bitmap::Bitmap;
 use crate::domain::data::counter::{Increment, NotCounted};
 use crate::domain::data::stream::StreamWriter;
 use crate::domain::data::{PageWrite, Unpacked};
@@ -542,7 +543,9 @@ impl Transaction for StoreTransaction<'_, '_> {
         let mut record = self.draft_of(cell);
         // Shares add to the value of the key, so its pages have to become a part of that.
         if let Some(paged) = record.as_ref().filter(|it| !cell.is_part() && it.has_pages(now)) {
-            let number = paged.found(None, now).filter(|it| it.value.as_number().is_some());
+            let is_short = Bitmap::of(paged, now).len() <= i64::MIN.to_string().len();
+            let found = is_short.then(|| paged.found(None, now)).flatten();
+            let number = found.filter(|it| it.value.as_number().is_some());
             let value = number.ok_or(Refusal::NotANumber)?.value.with_expiry(paged.expires(now));
             self.write(cell.clone(), Content::Live(value));
             record = self.draft_of(cell);

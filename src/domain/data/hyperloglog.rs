@@ -62,6 +62,10 @@ impl<'a> HyperLogLog<'a> {
     pub fn of(record: &'a Record, now: Timestamp) -> Result<Self, InvalidSketch> {
         match record.pages(now) {
             [None, registers] => Self::new(record.base_value(now), registers),
+            // No format needs more than two bytes for a register.
+            [Some(bits), _] if bits.end() > HEADER_BYTES + 2 * REGISTERS => {
+                Err(InvalidSketch::OtherString)
+            }
             _ => Ok(Self { is_edited: true, ..Self::new(record.value(now), None)? }),
         }
     }

@@ -431,7 +431,7 @@ fn what_is_too_long_or_wrong_is_refused_and_harms_nobody() {
     client.call("SET k 1");
     client.call(&format!("SET k {}", "x".repeat(1_001))).refused("ERR ");
     client.call(&format!("APPEND k {}", "x".repeat(1_000))).refused("ERR ");
-    client.call("SWAPDB 0 1").refused("ERR 'swapdb' is not supported: databases");
+    client.call("SWAPDB 0 1").refused("ERR 'swapdb' is not supported: the database");
     let keys: Vec<_> = (0..10_000).map(|number| number.to_string()).collect();
     assert_eq!(client.call(&format!("WATCH {}", keys.join(" "))), Reply::text("OK"));
     assert_eq!(client.call("WATCH 7"), Reply::text("OK"));

@@ -318,3 +318,22 @@ fn subscriptions_and_watched_keys_of_all_clients_share_a_limit() {
         });
     }
 }
+
+#[test]
+fn a_short_command_does_not_multiply_a_long_name_or_a_sparse_bitmap() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let mut client = Redis::connect(address(&node));
+    client.call("XGROUP CREATE s g 0 MKSTREAM");
+    for command in [
+        "XREADGROUP GROUP g # STREAMS s >",
+        "XAUTOCLAIM s g # 0 0",
+        "XCLAIM s g # 0 1",
+        "XGROUP CREATE s # 0",
+    ] {
+        client.call(&command.replace('#', &"n".repeat(1_025))).refused("ERR the name of a group");
+    }
+    client.call("SETBIT big 536870911 1");
+    let keys = " big".repeat(30_000);
+    client.call(&format!("BITOP OR all{keys}")).refused("ERR BITOP would combine");
+    client.call(&format!("MGET{keys}")).refused("ERR");
+}

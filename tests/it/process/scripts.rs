@@ -221,7 +221,7 @@ fn garbage_and_scripts_that_are_kept_do_not_fill_the_memory() {
 #[test]
 fn a_script_is_told_which_command_is_refused_and_why() {
     check(&[
-        ("redis.call('swapdb', 0, 1)", "!'swapdb' is not supported: databases"),
+        ("redis.call('swapdb', 0, 1)", "!'swapdb' is not supported: the database"),
         (
             "redis.call('watch', 'k')",
             "!not allowed from script: 'watch': a script is a transaction",

@@ -4,7 +4,7 @@ use std::fs;
 
 use super::node::{Node, Setup};
 use super::one_server::{MAJORITY, connect, wait_writable};
-use super::redis::REDIS;
+use super::redis::{REDIS, address};
 use super::redis_client::{Redis, Reply};
 use super::ring;
 use super::wait::{PATIENCE, eventually, is};
@@ -107,6 +107,40 @@ fn a_stream_and_its_groups_survive_a_crash_a_rename_an_export_and_a_dump() {
         assert_eq!(
             flat(client.call("XREADGROUP GROUP g c STREAMS s >")),
             "s 18446744073709551615-7 n 3"
+        );
+    }
+}
+
+#[test]
+fn an_older_export_does_not_let_an_id_be_used_twice() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let (mut client, addr) = (Redis::connect(address(&node)), node.http().to_string());
+    client.call("XADD s 1 a first");
+    let older = node.setup().run_command(["export", "--addr", &addr]).stdout;
+    fs::write(node.setup().dir().join("older"), older).unwrap();
+    client.call("XADD s 2 a second");
+    assert_eq!(node.setup().run_command(["import", "older", "--addr", &addr]).code, Some(0));
+    client.call("XADD s 2 a third").refused("ERR The ID specified in XADD is equal or smaller");
+}
+
+#[test]
+fn entries_that_were_trimmed_unread_are_no_lag() {
+    let node = Setup::new().args(REDIS).start_ready();
+    let mut client = Redis::connect(address(&node));
+    let read = "XREADGROUP GROUP g c STREAMS s >";
+    for (command, lag) in [
+        ("XGROUP CREATE s g 0 MKSTREAM", 0),
+        ("XADD s 1 a b", 1),
+        (read, 0),
+        ("XADD s 2 a b", 1),
+        ("XADD s MAXLEN 1 3 a b", 1),
+        (read, 0),
+    ] {
+        client.call(command);
+        assert_eq!(
+            client.call("EVAL return(redis.call('xinfo','groups','s')[1][12]) 0").number(),
+            lag,
+            "{command}"
         );
     }
 }

@@ -11,6 +11,9 @@ use crate::domain::{Key, Record};
 use super::context::{Context, Done, integer, is};
 use super::events::Class;
 
+/// The number of keys of a `BITOP` times the length of the longest. Other writes wait for it.
+const MAX_COMBINED_BYTES: u64 = 4 << 30;
+
 const BAD_OFFSET: CommandError =
     CommandError::new("ERR bit offset is not an integer or out of range");
 
@@ -181,7 +184,16 @@ pub(crate) fn bitop(ctx: &mut Context<'_>, args: &[&[u8]]) -> Done {
         }
         _ => return Err(CommandError::SYNTAX),
     };
-    let key = ctx.key(args[2])?;
+    let (key, mut longest) = (ctx.key(args[2])?, 0);
+    for name in &args[3..] {
+        let record = ctx.data.record(&ctx.key(name)?);
+        longest = longest.max(record.map_or(0, |it| Bitmap::of(&it, ctx.data.now()).len()));
+    }
+    if (longest as u64).saturating_mul(args[3..].len() as u64) > MAX_COMBINED_BYTES {
+        return Err(CommandError::new(
+            "ERR BITOP would combine more than 4 GiB; use fewer keys at a time",
+        ));
+    }
     let mut bytes = ctx.read_string(&ctx.key(args[3])?, |_, it| it.unwrap_or_default().to_vec())?;
     if let Some(operator) = operator {
         for name in &args[4..] {

@@ -98,6 +98,10 @@ impl Context<'_> {
         key: &Key,
         read: impl FnOnce(&mut Reply, Option<&[u8]>) -> T,
     ) -> Result<T, CommandError> {
+        // A bitmap is put together from its pages. That must not go on for a reply that is too long already.
+        if let Some(no_room) = self.reply.refused {
+            return Err(no_room.into());
+        }
         let (record, now) = (self.data.record(key), self.data.now());
         let value = record.as_ref().and_then(|record| record.value(now));
         if value.is_none() && record.as_ref().is_some_and(|record| record.key_type(now).is_some()) {

@@ -1,5 +1,9 @@
 //! Commands for `HyperLogLog`s.
 
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+
 use crate::adapters::resp::protocol::reply::CommandError;
 use crate::domain::data::PageWrite;
 use crate::domain::data::hyperloglog::{HyperLogLog, InvalidSketch, Union};
@@ -8,6 +12,12 @@ use crate::domain::{Key, Record};
 use super::context::{Context, Done};
 use super::events::Class;
 use super::strings::rewrite;
+
+const KEPT_COUNTS: usize = 10_000;
+
+/// Recent counts by the checksums of their records. Redis keeps a count in its string, but here that would be a write.
+#[derive(Default)]
+pub(crate) struct Counts(Mutex<HashMap<u64, i64>>);
 
 fn sketch<'a>(
     ctx: &Context<'_>,
@@ -62,9 +72,29 @@ pub(crate) fn pfadd(ctx: &mut Context<'_>, args: &[&[u8]]) -> Done {
 }
 
 pub(crate) fn pfcount(ctx: &mut Context<'_>, args: &[&[u8]]) -> Done {
-    let count = union(ctx, &args[1..])?.count();
+    let count = match args {
+        [_, name] => {
+            ctx.string(&ctx.key(name)?)?.map_or(Ok(0), |record| count_one(ctx, &record))?
+        }
+        _ => union(ctx, &args[1..])?.count(),
+    };
     ctx.reply.integer(count);
     Ok(())
+}
+
+fn count_one(ctx: &Context<'_>, record: &Record) -> Result<i64, CommandError> {
+    let (checksum, known) = (record.checksum(ctx.data.now()), &ctx.server.counts.0);
+    if let Some(count) = known.lock().get(&checksum) {
+        return Ok(*count);
+    }
+    let mut union = Union::default();
+    union.include(&sketch(ctx, Some(record))?);
+    let (count, mut known) = (union.count(), known.lock());
+    if known.len() >= KEPT_COUNTS {
+        known.clear();
+    }
+    known.insert(checksum, count);
+    Ok(count)
 }
 
 pub(crate) fn pfmerge(ctx: &mut Context<'_>, args: &[&[u8]]) -> Done {

@@ -246,7 +246,8 @@ pub(crate) fn object(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let usage = c.data.record(&key).map(|record| record.usage()).unwrap_or_default();
     match a[1].to_ascii_uppercase().as_slice() {
         b"ENCODING" => {
-            let value = c.data.get(&key).map(|found| found.value);
+            let record = c.data.record(&key).filter(|it| !it.has_pages(c.data.now()));
+            let value = record.and_then(|it| Some(it.found(None, c.data.now())?.value));
             c.reply.bulk(encoding(found, value.as_ref()));
         }
         b"REFCOUNT" => c.reply.integer(1),

@@ -23,7 +23,7 @@ mod functions;
 mod general;
 mod geo;
 mod hashes;
-mod hyperloglogs;
+pub(crate) mod hyperloglogs;
 pub(crate) mod keys;
 mod lcs;
 mod listing;

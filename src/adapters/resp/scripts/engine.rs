@@ -16,7 +16,7 @@ use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::{SCRIPT_RUN, encode_texts};
 
 use super::library::{Catalog, CatalogCache, FunctionInfo, Library};
-use super::limits::{MAX_MEMORY, MAX_TIME, check_size, check_time, limit_time};
+use super::limits::{MAX_MEMORY, MAX_TIME, build_values, check_size, check_time, limit_time};
 use super::patterns::{search, search_text};
 use super::sources::{KEPT_SCRIPTS, Sources};
 use super::values::{ResultError, ResultWriter, UsesResp3};
@@ -352,7 +352,9 @@ impl Engine {
         c.reply = outer;
         self.lua.remove_global_hook();
         let result = match result {
-            Ok((true, value)) => ResultWriter::new(&self.lua, &mut c.reply).write(&value, 0),
+            Ok((true, value)) => build_values(&self.lua, 0, || {
+                ResultWriter::new(&self.lua, &mut c.reply).write(&value, 0)
+            }),
             Ok((false, error)) => {
                 let error = failure(&error, call);
                 let is_stopped =
@@ -376,15 +378,18 @@ impl Engine {
     ) -> mlua::Result<(bool, Value)> {
         let strings = |all: &[&[u8]]| {
             let table = self.lua.create_table_with_capacity(all.len(), 0)?;
-            for text in all {
+            for texts in all.chunks(16) {
                 // Strings with the same hash make Lua slow.
                 check_time(&self.lua)?;
-                table.raw_push(self.lua.create_string(text)?)?;
+                texts.iter().try_for_each(|text| table.raw_push(self.lua.create_string(text)?))?;
             }
             Ok::<_, mlua::Error>(table)
         };
         limit_time(&self.lua, deadline(c))?;
-        let (keys, arguments) = (strings(call.keys)?, strings(call.arguments)?);
+        let [keys, arguments] = [call.keys, call.arguments].map(|all| {
+            build_values(&self.lua, all.iter().map(|text| text.len() + 1).sum(), || strings(all))
+        });
+        let (keys, arguments) = (keys?, arguments?);
         let c = RefCell::new(c);
         self.lua.scope(|scope| {
             let execute = scope.create_function(
@@ -440,9 +445,9 @@ fn execute(
         Ok((Value::Table(error), true))
     };
     let (mut texts, mut places) = (Vec::with_capacity(256), Vec::with_capacity(count));
-    for place in 1..=count {
+    arguments.for_each_value(|argument: Value| {
         let begun = texts.len();
-        match arguments.raw_get(place)? {
+        match argument {
             Value::String(text) => {
                 let text = text.as_bytes();
                 check_size(begun + text.len())?;
@@ -450,9 +455,13 @@ fn execute(
             }
             Value::Integer(number) => texts.extend(number.to_string().bytes()),
             Value::Number(number) => texts.extend(values::number_text(number).bytes()),
-            _ => return error("ERR Lua redis lib command arguments must be strings or integers"),
+            _ => return Ok(()),
         }
         places.push(begun..texts.len());
+        Ok(())
+    })?;
+    if places.len() < count {
+        return error("ERR Lua redis lib command arguments must be strings or integers");
     }
     let slices: Vec<&[u8]> = places.into_iter().filter_map(|place| texts.get(place)).collect();
     let Some(name) = slices.first() else {
@@ -474,7 +483,10 @@ fn execute(
     c.reply.truncate(0);
     c.reply.is_resp3 = UsesResp3::of(lua).0;
     let is_error = c.execute(command, &slices).is_err();
-    Ok((values::to_lua(lua, &c.reply.bytes)?.0, is_error))
+    Ok((
+        build_values(lua, c.reply.bytes.len(), || values::to_lua(lua, &c.reply.bytes))?.0,
+        is_error,
+    ))
 }
 
 /// Checks whether a script may call this command. The errors begin like those of Redis.

@@ -60,6 +60,20 @@ pub(super) fn check_time(lua: &Lua) -> mlua::Result<()> {
     if is_over { Err(mlua::Error::runtime(TOO_SLOW)) } else { Ok(()) }
 }
 
+/// Builds values of Lua from so many bytes. `build` must not run code of Lua.
+///
+/// While there is a memory limit, mlua wraps each allocation in a protected call. That took a quarter of the time of `BullMQ`'s
+/// scripts. So the limit is lifted if these bytes cannot reach it.
+pub(super) fn build_values<T>(lua: &Lua, bytes: usize, build: impl FnOnce() -> T) -> T {
+    // One byte of MessagePack can become a table.
+    if lua.used_memory().saturating_add(bytes.saturating_mul(256)) < MAX_MEMORY / 2 {
+        lua.set_memory_limit(0).ok();
+    }
+    let values = build();
+    lua.set_memory_limit(MAX_MEMORY).ok();
+    values
+}
+
 /// Fails if a script may not make something of this length outside of Lua.
 pub(super) fn check_size(bytes: usize) -> mlua::Result<()> {
     if bytes > MAX_MEMORY {

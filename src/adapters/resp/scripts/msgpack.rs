@@ -4,7 +4,7 @@ use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
 use rmp::{Marker, decode, encode};
 
 use super::json::array_shape;
-use super::limits::{check_size, check_time};
+use super::limits::{build_values, check_size, check_time};
 
 /// Deeper tables are packed as nil, as in the library of Redis.
 const MAX_DEPTH: usize = 16;
@@ -131,7 +131,7 @@ fn unpack(
             let text = "too many return values at once; use unpack_one or unpack_limit instead.";
             return Err(mlua::Error::runtime(text));
         }
-        values.push(unpack_value(lua, &mut rest, 0)?);
+        values.push(build_values(lua, rest.len(), || unpack_value(lua, &mut rest, 0))?);
     }
     Ok((values, (!rest.is_empty()).then(|| bytes.len() - rest.len())))
 }

@@ -7,6 +7,7 @@ use bytes::{Buf, BufMut, Bytes};
 use crate::adapters::clients::options::{ClientOptions, LiveOptions};
 use crate::adapters::clients::reply_budget::ReplyBudget;
 use crate::adapters::resp::commands::batch;
+use crate::adapters::resp::commands::hyperloglogs::Counts;
 use crate::adapters::resp::commands::watched::ReadWatchedKeys;
 use crate::adapters::resp::scripts::engine::{Scripts, sha1};
 use crate::domain::{Events, Key, split_database};
@@ -35,6 +36,7 @@ pub(crate) struct Shared {
     pub(super) id: u64,
     pub(crate) census: Census,
     pub(crate) clients: Clients,
+    pub(crate) counts: Counts,
     pub(crate) scripts: Scripts,
     pub(crate) subscribers: Subscribers,
     pub(crate) reply_budget: ReplyBudget,
@@ -48,6 +50,7 @@ impl Shared {
             id,
             census: Census::default(),
             clients: Clients::new(id),
+            counts: Counts::default(),
             scripts: Scripts::default(),
             subscribers: Subscribers::default(),
             reply_budget: options.reply_budget().clone(),

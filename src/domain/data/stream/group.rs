@@ -14,7 +14,10 @@ use crate::domain::{Value, ValueKind};
 use super::entry::StreamEntry;
 use super::id::StreamId;
 use super::names::{self, CONSUMERS, CURSORS, GROUPS, PENDING};
-use super::stream::{Changes, Run, Stream, StreamWriter, state};
+use super::stream::{Changes, Run, Stream, StreamWriter, Totals, state};
+
+/// The longest name of a group or a consumer, in bytes. Each pending entry repeats both.
+pub const MAX_NAME_BYTES: usize = 1_024;
 
 /// A snapshot of a consumer group.
 pub struct Group<'a> {
@@ -141,8 +144,11 @@ impl<'a> Group<'a> {
     /// How many entries wait for it, if that is known.
     pub fn lag(&self) -> Option<i64> {
         let Base { last_id, entries_read, .. } = self.base.with(&self.cursors());
-        let added = self.stream.totals().added;
-        let read = entries_read.filter(|_| added > 0 && !self.stream.has_holes_from(last_id));
+        let Totals { added, max_deleted, .. } = self.stream.totals();
+        if self.stream.first().is_none_or(|first| last_id.max(max_deleted) < first.id) {
+            return Some(self.stream.signed_length());
+        }
+        let read = entries_read.filter(|_| !self.stream.has_holes_from(last_id));
         Some(added.saturating_sub(read.or_else(|| self.stream.added_through(last_id))?))
     }
 
@@ -216,10 +222,14 @@ impl<'a> Group<'a> {
                 || *id > writer.horizon.as_nanos()
                 || entries.iter().any(|entry| entry.run == *id)
         });
+        let first = self.stream.first().map_or(StreamId::ZERO, |first| first.id);
         for entry in &entries {
             cursors.entry(entry.run).or_default().pass(entry, self.base.start);
             let read = reached.entries_read.map(|read| read.saturating_add(1));
-            let read = read.filter(|_| !self.stream.has_holes_from(entry.id));
+            // Otherwise, it may have missed entries that were trimmed or deleted.
+            let read = read.filter(|_| {
+                reached.last_id >= first && !self.stream.has_holes_from(reached.last_id)
+            });
             reached.entries_read = read.or_else(|| self.stream.added_through(entry.id));
             reached.last_id = reached.last_id.max(entry.id);
         }

@@ -10,7 +10,7 @@ mod names;
 mod stream;
 
 pub use entry::StreamEntry;
-pub use group::{Claim, Claimed, Consumer, Group, Pending};
+pub use group::{Claim, Claimed, Consumer, Group, MAX_NAME_BYTES, Pending};
 pub use id::{NewId, StreamId};
 pub(super) use names::pending_index_name;
 pub use names::{Awaited, is_member};

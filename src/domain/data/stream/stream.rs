@@ -126,7 +126,14 @@ impl Stream {
 
     /// See [`Totals`].
     pub fn totals(&self) -> Totals {
-        self.runs.iter().fold(self.head, Totals::with)
+        let totals = self.runs.iter().fold(self.head, Totals::with);
+        // An import can write an older state of a run.
+        let beyond = self.last().filter(|last| last.id > totals.last_id);
+        beyond.map_or(totals, |last| Totals {
+            last_id: last.id,
+            added: totals.added.max(self.signed_length()),
+            ..totals
+        })
     }
 
     /// The entries with these ids. Two have the same id if both sides of a network partition have used it.
@@ -155,7 +162,13 @@ impl Stream {
 
     /// The entry with the largest id.
     pub fn last(&self) -> Option<StreamEntry<'_>> {
-        self.range(StreamId::ZERO..=StreamId::MAX).next_back()
+        let last = self
+            .members
+            .elements()
+            .rev()
+            .take_while(|it| *it.name() >= *ENTRIES)
+            .find_map(|it| it.bytes_of(ValueKind::StreamEntry));
+        last.map(StreamEntry::read)
     }
 
     fn ranks(&self, ids: RangeInclusive<StreamId>) -> Range<usize> {
@@ -305,29 +318,24 @@ impl Stream {
             group.seek(Some(group.last_id()), group.entries_read(), changes);
         }
         changes.push(head.to_head());
-        changes.push((MAX_DELETED.to_vec(), state(|out| totals.max_deleted.write(out))));
+        if totals.max_deleted != before.max_deleted {
+            changes.push((MAX_DELETED.to_vec(), state(|out| totals.max_deleted.write(out))));
+        }
         Ok(())
     }
 
-    fn signed_length(&self) -> i64 {
+    pub(super) fn signed_length(&self) -> i64 {
         i64::try_from(self.length()).unwrap_or(i64::MAX)
     }
 
-    /// Whether an entry with this id or a larger one was deleted from the middle.
+    /// Whether an entry with this id or a larger one was deleted.
     pub(super) fn has_holes_from(&self, id: StreamId) -> bool {
-        let deleted = self.head.max_deleted;
-        id <= deleted && self.first().is_some_and(|first| first.id <= deleted)
+        self.head.max_deleted > StreamId::ZERO && id <= self.head.max_deleted
     }
 
-    /// How many entries were added up to this id. As in Redis, that is only known at both ends.
+    /// See [`Totals::added_through`].
     pub(super) fn added_through(&self, id: StreamId) -> Option<i64> {
-        let Totals { last_id, added, max_deleted } = self.totals();
-        match self.first() {
-            _ if added == 0 || id == last_id => Some(added),
-            None => (id < last_id).then_some(added),
-            Some(first) => (max_deleted < first.id && id <= first.id)
-                .then(|| added.saturating_sub(self.signed_length() - i64::from(id == first.id))),
-        }
+        self.totals().added_through(id, self.first().map(|it| it.id), self.signed_length())
     }
 }
 
@@ -353,6 +361,18 @@ impl StreamWriter {
 }
 
 impl Totals {
+    /// How many entries were added up to an id, in a stream with this first id and length. As in Redis, that is only known at both
+    /// ends.
+    pub fn added_through(self, id: StreamId, first: Option<StreamId>, length: i64) -> Option<i64> {
+        let Self { last_id, added, max_deleted } = self;
+        match first {
+            _ if added == 0 || id == last_id => Some(added),
+            None => (id < last_id).then_some(added),
+            Some(first) => (max_deleted < first && id <= first)
+                .then(|| added.saturating_sub(length - i64::from(id == first))),
+        }
+    }
+
     fn with(self, run: &Run) -> Self {
         let added = self.added.saturating_add(run.count);
         Self { last_id: self.last_id.max(run.last), added, ..self }

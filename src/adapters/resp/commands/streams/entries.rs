@@ -5,7 +5,7 @@ use crate::adapters::resp::commands::events::Class;
 use crate::adapters::resp::protocol::reply::CommandError;
 use crate::domain::data::list::End;
 use crate::domain::data::stream::{Changes, NewId, Stream, StreamError, StreamId, Totals, Trim};
-use crate::domain::{Key, KeyType};
+use crate::domain::{Key, KeyType, Value};
 
 use super::ids;
 
@@ -26,7 +26,11 @@ impl Context<'_> {
         self.collection(key, KeyType::Stream).map(Stream::new)
     }
 
-    pub(super) fn change_stream(&mut self, key: &Key, changes: Changes) -> Done {
+    pub(super) fn change_stream(
+        &mut self,
+        key: &Key,
+        changes: impl IntoIterator<Item = (Vec<u8>, Option<Value>)>,
+    ) -> Done {
         for (name, value) in changes {
             match value {
                 Some(value) => self.data.set(&key.with_member(name)?, value)?,

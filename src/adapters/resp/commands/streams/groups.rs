@@ -8,12 +8,23 @@ use crate::adapters::resp::commands::subcommands::{push_help, unknown_subcommand
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::domain::Key;
-use crate::domain::data::stream::{Changes, Claim, Claimed, Group, StreamEntry, StreamId};
+use crate::domain::data::stream::{
+    Changes, Claim, Claimed, Group, MAX_NAME_BYTES, StreamEntry, StreamId,
+};
 
 use super::ids;
 
 /// `XAUTOCLAIM` looks at so many pending entries for each that it may return.
 const ATTEMPTS: usize = 10;
+
+/// Fails if the name of a group or a consumer is too long.
+pub(super) fn check_name(name: &[u8]) -> Result<&[u8], CommandError> {
+    let too_long = || {
+        format!("ERR the name of a group or a consumer can have at most {MAX_NAME_BYTES} bytes")
+            .into()
+    };
+    Some(name).filter(|name| name.len() <= MAX_NAME_BYTES).ok_or_else(too_long)
+}
 
 fn shown(name: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(name.get(..512).unwrap_or(name))
@@ -70,6 +81,7 @@ pub(crate) fn xgroup(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     }
     if name.starts_with("create") {
         c.data.check_room()?;
+        check_name(a[3]).and(check_name(a[4]))?;
     }
     let key = c.key(a[2])?;
     let (stream, mut changes) = (c.stream(&key)?, Changes::new());
@@ -195,7 +207,7 @@ fn claim_of<'a>(a: &[&'a [u8]], now: i64) -> Result<Claim<'a>, CommandError> {
     let wrong = || format!("ERR Invalid min-idle-time argument for {}", shown(a[0]).to_uppercase());
     let min_idle = parse_integer(a[4]).ok_or_else(wrong)?;
     Ok(Claim {
-        consumer: a[3],
+        consumer: check_name(a[3])?,
         idle_since: if min_idle > 0 { now - min_idle } else { i64::MAX },
         time: now,
         deliveries: None,
@@ -252,6 +264,7 @@ pub(crate) fn xclaim(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             entries.push(entry);
             claimed.insert(id, pending);
         }
+        c.change_stream(&key, changes.drain(..))?;
     }
     reply_claimed(&mut c.reply, &entries, &claim);
     touch(c, &key, &group, claim.consumer, !entries.is_empty(), &mut changes);
@@ -282,6 +295,7 @@ pub(crate) fn xautoclaim(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             Claimed::Deleted => deleted.push(pending.id.to_string()),
             Claimed::Nothing => {}
         }
+        c.change_stream(&key, changes.drain(..))?;
         if entries.len() + deleted.len() == count {
             break;
         }

@@ -49,9 +49,10 @@ fn totals(reply: &mut Reply, stream: &Stream, more: usize) {
     let totals = stream.totals();
     reply.map(7 + more);
     field(reply, "length").count(stream.length());
-    // Clients expect these fields. There is no such tree.
-    field(reply, "radix-tree-keys").count(0);
-    field(reply, "radix-tree-nodes").count(0);
+    // Clients expect these fields. There is no such tree, so they count blocks of 100 entries.
+    for name in ["radix-tree-keys", "radix-tree-nodes"] {
+        field(reply, name).count(stream.length().div_ceil(100));
+    }
     field(reply, "last-generated-id").id(totals.last_id);
     field(reply, "max-deleted-entry-id").id(totals.max_deleted);
     field(reply, "entries-added").integer(totals.added);

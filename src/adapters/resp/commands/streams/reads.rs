@@ -10,7 +10,7 @@ use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::domain::data::stream::{Awaited, Changes, Group, Pending, StreamEntry, StreamId};
 
-use super::groups::{no_group, touch};
+use super::groups::{check_name, no_group, touch};
 use super::ids;
 
 /// The arguments of both commands.
@@ -134,6 +134,7 @@ pub(crate) fn xreadgroup(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let read = Read::parse(a)?;
     c.may_wait &= read.timeout != Some(Duration::ZERO);
     let (group, consumer) = read.group.unwrap_or_default();
+    check_name(consumer)?;
     let (begun, mut found, time) = (c.reply.bytes.len(), 0, c.now_ms());
     for (name, id) in read.keys.iter().zip(read.ids) {
         let key = c.key(name)?;
@@ -150,6 +151,8 @@ pub(crate) fn xreadgroup(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             let entries = group.deliver(read.count, &c.data.stream_writer(), &mut changes);
             for &StreamEntry { id, .. } in entries.iter().filter(|_| !read.is_acknowledged) {
                 group.set_pending(Pending { id, consumer, time, deliveries: 1 }, &mut changes);
+                // At once, so that the limits of memory apply.
+                c.change_stream(&key, changes.drain(..))?;
                 got_any = true;
             }
             if !entries.is_empty() {
