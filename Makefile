@@ -131,10 +131,19 @@ deny: ## Check the dependencies: bans, licences and sources, by deny.toml (CHECK
 
 # Needs Python 3, Node.js 20, Sidekiq and redis-server.
 .PHONY: redis
-redis: ## Redis clients and frameworks against a node, and random commands beside redis-server
+redis: ## Redis clients and frameworks against a node, random commands beside redis-server, and moving in from it
 	$(BUILD)
 	tests/redis/clients/run
+	tests/redis/clients/sentinel
 	tests/redis/differential
+	tests/redis/migration
+
+# OPTIONS, for example: --server redis-server valkey-server
+.PHONY: migration
+migration: ## Move 1,000,000 keys in from redis-server and out again, and measure the time
+	$(CARGO) build --profile dist
+	LALLY_BINARY=target/dist/lally tests/redis/migration files --keys 1000000 --out $(RESULTS)/migration.md $(OPTIONS)
+	LALLY_BINARY=target/dist/lally tests/redis/migration speed --keys 1000000 --out $(RESULTS)/import-speed.md
 
 # Both need the same as `make redis`.
 .PHONY: frameworks
@@ -276,7 +285,7 @@ hostile: ## Test 10,000 connections, 100,000 mutated requests, 10,000,000 wrong 
 
 # Needs Clang (apt-get install clang libclang-rt-dev), and crates that the product does not. See docs/limits.md.
 .PHONY: fuzz
-fuzz: ## Fuzz all parsers of outside input: TARGET (log, config, bodies, messages, redis, scripts; all) for SECONDS (60) each
+fuzz: ## Fuzz all parsers of outside input: TARGET (log, config, bodies, messages, redis, scripts, rdb; all) for SECONDS (60) each
 	rm -f $(RESULTS)/fuzz.md
 	LALLY_FUZZ_RESULT=$(RESULTS)/fuzz.md fuzz/run $(SECONDS) $(TARGET)
 

@@ -20,6 +20,7 @@ use lally::adapters::http::{self, ClientOptions};
 use lally::adapters::memory::{MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine};
 use lally::adapters::resp::{RedisPrograms, serve_stream};
 use lally::adapters::swim::{Swim, SwimOptions};
+use lally::adapters::transfer::rdb::count_steps;
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
 use lally::domain::{LocalData, NodeId, Start};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -36,14 +37,20 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub type Target = fn(&[u8]);
 
 /// The name and the function of each target. The name is that of its corpus, too.
-pub const TARGETS: [(&str, Target); 6] = [
+pub const TARGETS: [(&str, Target); 7] = [
     ("log", log),
     ("config", config_file),
     ("bodies", bodies),
     ("messages", messages),
     ("redis", redis),
     ("scripts", scripts),
+    ("rdb", rdb),
 ];
+
+/// An RDB file. `RESTORE` reads its values with the same code.
+pub fn rdb(bytes: &[u8]) {
+    count_steps(bytes).ok();
+}
 
 /// A file of a log: checked, and printed.
 pub fn log(bytes: &[u8]) {

@@ -136,6 +136,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "hooks of {{ $labels.instance }} are too slow, or panic"
+      - alert: LallyBackupOld
+        expr: lally_backup_age_seconds > 2 * lally_backup_interval_seconds
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the scheduled backups of {{ $labels.instance }} fail"
       - alert: LallyReleasesMixed
         expr: count by (job) (count by (job, version) (lally_build_info)) > 1
         for: 24h

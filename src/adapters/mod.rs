@@ -1,7 +1,7 @@
 //! The adapters: implementations of the ports.
 //!
 //! Each module uses `ports` and `domain`, and no other adapter. Exceptions are the building blocks that several
-//! adapters share: `clients` and `entry_json`. Only `app::daemon` and `app::cli` name adapters.
+//! adapters share: `clients`, `entry_json` and `transfer`. Only `app::daemon` and `app::cli` name adapters.
 
 pub(crate) mod clients;
 pub mod clock;
@@ -24,3 +24,4 @@ pub mod swim;
 pub mod systemd;
 pub mod tls;
 pub mod tokens;
+pub mod transfer;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::app::clock::clock_skew::ClockSkew;
@@ -30,14 +31,15 @@ use crate::app::runtime::tasks::Tasks;
 use crate::app::watching::watcher::Watcher;
 use crate::app::write::write_path::{Request, WritePath};
 use crate::domain::{
-    Content, Eviction, Forgotten, Home, InternalKey, Key, KeyPage, MemberState, NodeId, QuorumSpec,
-    StopCheck, StopCheckMember, StopRisk, Value,
+    Access, Content, Eviction, Forgotten, Home, InternalKey, Key, KeyPage, MemberState, NodeId,
+    Placement, QuorumSpec, StopCheck, StopCheckMember, StopRisk, Value,
 };
 use crate::ports::{
     Answer, BackupStream, ChangeStream, ChangeWaiter, ClientApi, ClientError, ClusterStatus,
     Command, CommandResult, Compacted, Consistency, ExpiryCondition, FailoverError, ForgetError,
     KeyCopy, Listing, LogLevel, Lookups, MemberListing, MemberPage, NoLogLevel, NodeStats, OpKind,
-    OpLog, Operation, Origin, PeerTransport, Program, ProgramAnswer, RequestOptions, Watch,
+    OpLog, Operation, Origin, PeerTransport, Program, ProgramAnswer, RequestOptions, Snapshot,
+    Watch,
 };
 
 /// The warning of a node that is ready although its disk is full.
@@ -45,6 +47,9 @@ const DISK_FULL: &str = "the disk is full; only reads and removals work until th
 
 /// The longest timeout that a request may ask for.
 const MAX_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Each keeps the old values of the keys that change while it is in use.
+pub(super) const MAX_SNAPSHOTS: usize = 4;
 
 /// A long request of a Redis client gets another second for each 2 MiB. It may cross the network twice, and is written to several
 /// logs.
@@ -77,6 +82,8 @@ pub struct Coordinator {
     pub(crate) digest_checker: Arc<DigestChecker>,
     pub(crate) compactor: Arc<Compactor>,
     pub(crate) backups: Backups,
+    /// Has [`MAX_SNAPSHOTS`] permits.
+    pub(crate) snapshots: Arc<Semaphore>,
     pub(crate) tasks: Tasks,
 }
 
@@ -218,6 +225,76 @@ impl ClientApi for Coordinator {
         Ok(ProgramAnswer { reply, verdict: answer.verdict, wait_times: answer.wait_times })
     }
 
+    async fn import(
+        &self,
+        steps: Bytes,
+        access: Access,
+    ) -> Result<Option<ProgramAnswer>, ClientError> {
+        let Some(program) =
+            self.writes.state.programs.get().and_then(|it| it.import(&steps, access))
+        else {
+            return Ok(None);
+        };
+        let (up, view) = (self.count_alive(), self.members.view());
+        let [configured, majority] = [self.live.limits().write_quorum, QuorumSpec::Majority]
+            .map(|it| Placement::of(&view).required(it).get());
+        let quorum =
+            (configured < majority && majority <= up.get()).then_some(QuorumSpec::Majority);
+        self.run(
+            program,
+            RequestOptions { quorum, timeout: Some(MAX_TIMEOUT), ..RequestOptions::default() },
+        )
+        .await
+        .map(Some)
+    }
+
+    async fn snapshot(&self, prefix: Vec<u8>) -> Result<Snapshot, ClientError> {
+        self.check_scan()?;
+        let turn = Arc::clone(&self.snapshots).try_acquire_owned();
+        let turn =
+            Box::new(turn.map_err(|_| ClientError::Overloaded("too many exports are running"))?);
+        // The commits of the home node have to be here.
+        let (options, limits) = (RequestOptions::default(), self.live.limits());
+        let request = self.request(
+            Command::Wait,
+            options,
+            QuorumSpec::Count(self.count_alive()),
+            self.check_request(&options, &limits)?,
+        );
+        let answers = self.writes.run(request).await.map_or(1, |it| it.answer.achieved.max(1));
+        if !Placement::of(&self.members.view())
+            .required(limits.read_quorum)
+            .is_met_by(answers as usize)
+        {
+            return Err(ClientError::NoHomeNode);
+        }
+        let functions = self
+            .replica
+            .store()
+            .record(&InternalKey::Functions.key())
+            .filter(|_| prefix.is_empty());
+        let (now, records) =
+            self.replica.snapshot(prefix).await.ok_or(ClientError::ShuttingDown)?;
+        let has_hooks = !(self.hooks.is_empty() && self.hooks.has_no_veto_hooks());
+        for key in records.iter().take_while(|_| has_hooks).map(Key::of_record) {
+            self.ask_hooks(OpKind::Get, &key, None).await?;
+            self.hooks.after_read(&key, true);
+            tokio::task::coop::consume_budget().await;
+        }
+        let libraries = self
+            .writes
+            .state
+            .programs
+            .get()
+            .zip(functions)
+            .map(|(it, record)| it.libraries(&record, now));
+        Ok(Snapshot { now, records, libraries: libraries.unwrap_or_default(), turn })
+    }
+
+    fn home(&self) -> Option<Home> {
+        self.writes.role.view().home
+    }
+
     async fn wait_for_copies(
         &self,
         count: u32,
@@ -352,6 +429,13 @@ impl Coordinator {
         self.lifecycle.check_joined_or_relaying(&self.members)?;
         let timeout = options.timeout.unwrap_or(limits.request_timeout).min(MAX_TIMEOUT);
         Ok(Instant::now() + timeout)
+    }
+
+    /// The number of members that are up and count, with this one.
+    fn count_alive(&self) -> NonZeroU32 {
+        let others =
+            self.members.view().others().filter(|(_, state)| *state == MemberState::Alive).count();
+        NonZeroU32::MIN.saturating_add(u32::try_from(others).unwrap_or(u32::MAX))
     }
 
     /// Counts a read of a key, also for eviction.

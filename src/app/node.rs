@@ -46,7 +46,7 @@ use crate::app::write::write_path::{WritePath, WriteState};
 use crate::domain::{Member, NodeId, Pressure, Start, Timestamp};
 use crate::ports::{ClientApi, LogError, NodeMetadata, Programs, Replayed, ReplicaApi};
 
-use super::coordinator::Coordinator;
+use super::coordinator::{Coordinator, MAX_SNAPSHOTS};
 use super::parts::NodeParts;
 use super::peer_service::PeerService;
 
@@ -251,6 +251,7 @@ impl Node {
             Box::new(move |key| of_changes.upgrade().iter().for_each(|it| it.note_changed(key)))
         });
         let coordinator = Arc::new(Coordinator {
+            snapshots: Arc::new(tokio::sync::Semaphore::new(MAX_SNAPSHOTS)),
             live,
             lifecycle: Arc::clone(&lifecycle),
             members: Arc::clone(&members),

@@ -21,6 +21,16 @@ impl Timestamp {
         self.0
     }
 
+    /// The time at this many milliseconds since the Unix epoch. It ends in the year 2554.
+    pub fn from_millis(ms: i64) -> Self {
+        Self::from_nanos(u64::try_from(ms).unwrap_or_default().saturating_mul(1_000_000))
+    }
+
+    /// Milliseconds since the Unix epoch.
+    pub const fn as_millis(self) -> i64 {
+        (self.as_nanos() / 1_000_000).cast_signed()
+    }
+
     /// This instant plus `nanos`, at most the end of time (the year 2554).
     #[must_use]
     pub const fn plus_nanos(self, nanos: u64) -> Self {

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::domain::{
-    CannotForget, Forgotten, Home, InternalKey, Key, KeyPage, Member, NodeId, QuorumSpec, StopRisk,
-    Timestamp, TraceContext, Value,
+    Access, CannotForget, Forgotten, Home, InternalKey, Key, KeyPage, Member, NodeId, QuorumSpec,
+    Record, StopRisk, Timestamp, TraceContext, Value,
 };
 
 use super::{
@@ -75,6 +75,24 @@ pub trait ClientApi: Send + Sync + 'static {
         program: Arc<dyn Program>,
         options: RequestOptions,
     ) -> Result<ProgramAnswer, ClientError>;
+
+    /// Runs one request of an import at the home node, for a client with this access. `None` if the steps are invalid. While a
+    /// majority is up, that has to hold the writes, so that a failover loses none.
+    async fn import(
+        &self,
+        steps: Bytes,
+        access: Access,
+    ) -> Result<Option<ProgramAnswer>, ClientError>;
+
+    /// The live keys with this prefix, as this node holds them at one moment. Writes do not wait for it. It has no part of a commit,
+    /// and it has the earlier commits of a home node that answers. Hooks see a read of each key. Cancel safe.
+    ///
+    /// # Errors
+    /// [`ClientError::Overloaded`] while four other snapshots are in use, [`ClientError::Vetoed`], and others.
+    async fn snapshot(&self, prefix: Vec<u8>) -> Result<Snapshot, ClientError>;
+
+    /// The home node, if this node hears one.
+    fn home(&self) -> Option<Home>;
 
     /// Waits until this many other members hold all that the home node has committed. Returns how many do.
     async fn wait_for_copies(
@@ -170,6 +188,18 @@ pub trait ClientApi: Send + Sync + 'static {
     /// # Errors
     /// [`NoLogLevel`]. Nothing has changed.
     fn set_log_level(&self, level: LogLevel) -> Result<(), NoLogLevel>;
+}
+
+/// Data for an export. It shares its memory with the store, until keys change there.
+pub struct Snapshot {
+    /// When it was taken.
+    pub now: Timestamp,
+    /// The keys that lived then.
+    pub records: Vec<Record>,
+    /// The code of the libraries of functions. Only a snapshot of all keys has them.
+    pub libraries: Vec<Vec<u8>>,
+    /// The snapshot counts as in use until this is dropped.
+    pub turn: Box<dyn Send>,
 }
 
 /// What a client may set for one request.

@@ -33,7 +33,7 @@ mod watch;
 pub use authenticator::Authenticator;
 pub use client::{
     Answer, ClientApi, ClientError, Consistency, CopyState, ExpiryCondition, FailoverError,
-    ForgetError, KeyCopy, NoLogLevel, RequestOptions, Verdict, WaitTimes,
+    ForgetError, KeyCopy, NoLogLevel, RequestOptions, Snapshot, Verdict, WaitTimes,
 };
 pub use clock::Clock;
 pub use command::{Command, CommandResult, HookReport, Lookups, Refusal, WriteCondition};

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use crate::domain::data::stream::StreamWriter;
 use crate::domain::data::{PageWrite, Unpacked};
 use crate::domain::{
-    Cursor, EventClass, Events, Found, Key, KeyPage, KeyType, OpKind, Record, Timestamp, Value,
-    Version,
+    Access, Cursor, EventClass, Events, Found, Key, KeyPage, KeyType, OpKind, Record, Timestamp,
+    Value, Version,
 };
 
 use super::{ClientError, Listing, Verdict, WaitTimes};
@@ -49,6 +49,12 @@ pub trait Program: Send + Sync + 'static {
 pub trait Programs: Send + Sync + 'static {
     /// The program that another node has [encoded](Program::encode). `None` if these bytes are none.
     fn decode(&self, program: &Bytes) -> Option<Arc<dyn Program>>;
+
+    /// The program for one request of an import. `None` if the steps are invalid.
+    fn import(&self, steps: &Bytes, access: Access) -> Option<Arc<dyn Program>>;
+
+    /// The code of the libraries in the record of [`InternalKey::Functions`](crate::domain::InternalKey::Functions).
+    fn libraries(&self, record: &Record, now: Timestamp) -> Vec<Vec<u8>>;
 
     /// Takes in a message that a program has [published](Transaction::publish). Must not block.
     fn deliver(&self, message: &Bytes);
@@ -160,6 +166,10 @@ pub trait Transaction {
     /// [`ClientError::TooLarge`], [`ClientError::MemoryFull`], and
     /// [`Refusal::TooLong`](super::Refusal::TooLong) if the program writes too much. Nothing was written.
     fn set(&mut self, cell: &Key, value: Value) -> Result<(), ClientError>;
+
+    /// Where an element is written that a client has given a position. If a floor covers that, the home node could raise the floor
+    /// before it has seen the element. So it goes right behind.
+    fn free_position(&mut self, member: &Key) -> Key;
 
     /// Removes a key with everything in it, or a member.
     fn remove(&mut self, cell: &Key);

@@ -213,7 +213,7 @@ fn is_name(token: &str) -> bool {
 }
 
 /// Parts that several adapters are built of. They name no adapter themselves, except each other.
-const BUILDING_BLOCKS: [&str; 2] = ["clients", "entry_json"];
+const BUILDING_BLOCKS: [&str; 3] = ["clients", "entry_json", "transfer"];
 
 /// Whether this part of the application puts nodes and commands together, and so may name adapters.
 fn is_composition(folder: &str) -> bool {

@@ -155,6 +155,15 @@ pub(crate) struct Metrics {
     pub(crate) slow_log: SlowLog,
     /// Set if the node serves Redis clients.
     pub(crate) commands: OnceLock<Arc<CommandStats>>,
+    /// Set if the node makes backups on a schedule.
+    pub(crate) backups: parking_lot::Mutex<Option<BackupTimes>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BackupTimes {
+    pub(crate) interval: Duration,
+    /// When the last good one began. Without one, when the node started.
+    pub(crate) last: jiff::Timestamp,
 }
 
 #[derive(Debug, Default)]

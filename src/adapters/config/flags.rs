@@ -55,9 +55,17 @@ fn text(matches: &ArgMatches, key: &KeySpec) -> Option<String> {
 /// The heading under which the help lists a key.
 fn heading(key: &KeySpec) -> &'static str {
     match key.name {
-        "http_port" | "grpc_port" | "redis_port" | "redis_socket" | "bind" | "advertise_addr"
-        | "seed_node" | "cluster_name" => "Addresses and cluster",
-        "data_dir" | "fsync" | "fresh" | "replay_log" | "recover_from_peers" => "Data and log",
+        "http_port"
+        | "grpc_port"
+        | "redis_port"
+        | "redis_socket"
+        | "redis_advertise_addr"
+        | "bind"
+        | "advertise_addr"
+        | "seed_node"
+        | "cluster_name" => "Addresses and cluster",
+        "data_dir" | "fsync" | "backup_dir" | "backup_interval" | "backup_keep" | "fresh"
+        | "replay_log" | "recover_from_peers" => "Data and log",
         "read_quorum" | "write_quorum" | "request_timeout" | "redis_reads" => "Requests",
         "failover_timeout"
         | "max_clock_drift"

@@ -67,7 +67,7 @@ macro_rules! key {
 
 /// Every key, in the order of the help.
 #[rustfmt::skip]
-pub(super) const KEYS: [KeySpec; 60] = [
+pub(super) const KEYS: [KeySpec; 64] = [
     key!("fresh", "fresh", Switch, "BOOL", Some("false"),
         "Start with an empty log; the old one is moved aside, never deleted",
         "true or false"),
@@ -92,6 +92,9 @@ pub(super) const KEYS: [KeySpec; 60] = [
     key!("redis_socket", "redis-socket", Text, "PATH", None,
         "Unix socket for clients of Redis, besides the port",
         "the path of a Unix socket"),
+    key!("redis_advertise_addr", "redis-advertise-addr", Text, "HOST[:PORT]", None,
+        "Where clients that use Sentinel reach this node [default: the advertised host, and the Redis port]",
+        "HOST or HOST:PORT; HOST is an IPv4 address, an IPv6 address in brackets ([::1]) or a DNS name that clients can reach, PORT is 1 to 65535"),
     key!("read_quorum", "read-quorum", Number, "Q", Some("1"),
         "Replies needed for a read: a number >= 1, 'majority' or 'all'",
         "a quorum: a whole number >= 1, majority or all"),
@@ -110,6 +113,15 @@ pub(super) const KEYS: [KeySpec; 60] = [
     key!("fsync", "fsync", Text, "POLICY", Some("everysec"),
         "When to fsync the log: 'always' (before each acknowledgement), 'everysec' or 'never'",
         "always, everysec or never"),
+    key!("backup_dir", "backup-dir", Text, "PATH", None,
+        "Directory for backups on a schedule [default: no such backups]",
+        "the path of a directory"),
+    key!("backup_interval", "backup-interval", Text, "DURATION", Some("1h"),
+        "Time between two backups into backup_dir",
+        "a duration from 1s to 8760h, such as 1h"),
+    key!("backup_keep", "backup-keep", Number, "N", Some("24"),
+        "How many backups of this node stay in backup_dir",
+        "a whole number from 1 to 100000"),
     key!("cluster_name", "cluster-name", Text, "NAME", Some("lally"),
         "Name of the cluster; nodes of different clusters refuse each other",
         "a name of 1 to 64 characters out of A-Z, a-z, 0-9, '.', '_' and '-'"),

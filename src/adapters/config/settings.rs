@@ -60,6 +60,14 @@ pub struct Config {
     pub redis_port: RedisPort,
     /// The Unix socket for clients of Redis.
     pub redis_socket: Option<PathBuf>,
+    /// The address that `SENTINEL` gives to clients for this node.
+    pub redis_advertise_addr: Option<AdvertiseAddr>,
+    /// Where scheduled backups go. `None` means that there are none.
+    pub backup_dir: Option<PathBuf>,
+    /// The time between two of them.
+    pub backup_interval: Duration,
+    /// How many of them stay. At least 1.
+    pub backup_keep: usize,
     /// The number of replies needed for a read.
     pub read_quorum: QuorumSpec,
     /// The number of acknowledgements needed for a write.
@@ -164,6 +172,11 @@ impl Config {
             grpc_port: from.required("grpc_port", port)?,
             redis_port: from.optional("redis_port", redis_port)?.unwrap_or_default(),
             redis_socket: from.optional("redis_socket", path)?,
+            redis_advertise_addr: from
+                .optional("redis_advertise_addr", value_parsers::advertise)?,
+            backup_dir: from.optional("backup_dir", path)?,
+            backup_interval: from.required("backup_interval", |v| duration(v, 1_000, YEAR_MS))?,
+            backup_keep: from.required("backup_keep", |v| count(v, 1, 100_000))?,
             read_quorum: from.required("read_quorum", quorum)?,
             write_quorum: from.required("write_quorum", quorum)?,
             bind: from.required("bind", value_parsers::ip)?,

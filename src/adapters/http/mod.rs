@@ -24,7 +24,6 @@ pub use api::service::service;
 pub use client::ask::{Answered, AskError, ask};
 pub use client::client::{HttpClient, Remote, RemoteStream};
 pub use client::download::{Download, DownloadError};
-pub(crate) use json::option_fields::MAX_TTL_MS;
 pub use request::guard::Guard;
 pub use request::origins::Origins;
 pub use server::server::{HttpSecurity, serve};

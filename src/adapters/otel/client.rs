@@ -6,12 +6,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::domain::{Forgotten, Home, InternalKey, Key, KeyPage, NodeId, StopRisk, Value};
+use crate::domain::{Access, Forgotten, Home, InternalKey, Key, KeyPage, NodeId, StopRisk, Value};
 use crate::ports::{
     Answer, BackupStream, ChangeStream, ChangeWaiter, ClientApi, ClientError, ClusterStatus,
     Compacted, ExpiryCondition, FailoverError, ForgetError, KeyCopy, Listing, LogLevel,
     MemberListing, MemberPage, NoLogLevel, NodeStats, Program, ProgramAnswer, RequestOptions,
-    Verdict, Watch,
+    Snapshot, Verdict, Watch,
 };
 
 use super::spans::{Spans, Work};
@@ -114,6 +114,22 @@ impl ClientApi for TracedClient {
         options: RequestOptions,
     ) -> Result<ProgramAnswer, ClientError> {
         self.api.run(program, options).await
+    }
+
+    async fn import(
+        &self,
+        steps: Bytes,
+        access: Access,
+    ) -> Result<Option<ProgramAnswer>, ClientError> {
+        self.api.import(steps, access).await
+    }
+
+    async fn snapshot(&self, prefix: Vec<u8>) -> Result<Snapshot, ClientError> {
+        self.api.snapshot(prefix).await
+    }
+
+    fn home(&self) -> Option<Home> {
+        self.api.home()
     }
 
     async fn wait_for_copies(

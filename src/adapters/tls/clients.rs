@@ -60,6 +60,19 @@ fn server_config(cert: &Path, key: &Path) -> Result<Arc<ServerConfig>, TlsErrors
 /// # Errors
 /// [`TlsError`], also if there are no CAs.
 pub fn trusting(authorities: Option<&Path>) -> Result<Arc<ClientConfig>, TlsError> {
+    let mut config = client_config(authorities, None)?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// The same for any protocol. The client shows a certificate if it has one, with its key.
+///
+/// # Errors
+/// [`TlsError`], also if there are no CAs.
+pub fn client_config(
+    authorities: Option<&Path>,
+    own: Option<(&Path, &Path)>,
+) -> Result<ClientConfig, TlsError> {
     let roots = match authorities {
         Some(path) => pem::authorities(path)?,
         None => pem::system_authorities()?,
@@ -67,7 +80,9 @@ pub fn trusting(authorities: Option<&Path>) -> Result<Arc<ClientConfig>, TlsErro
     let builder = ClientConfig::builder_with_provider(pem::provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| TlsError::Refused(error.to_string()))?;
-    let mut config = builder.with_root_certificates(roots).with_no_client_auth();
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    let builder = builder.with_root_certificates(roots);
+    let Some((cert, key)) = own else { return Ok(builder.with_no_client_auth()) };
+    builder
+        .with_client_auth_cert(pem::chain(cert)?, pem::key(key)?)
+        .map_err(|error| pem::no_pair(cert, key, &error))
 }

@@ -14,6 +14,6 @@ mod peers;
 mod pem;
 
 pub use authority::{CA_CERT, CA_KEY, Issued, Subject, create_authority, issue};
-pub use clients::{HttpTls, trusting};
+pub use clients::{HttpTls, client_config, trusting};
 pub use errors::{TlsError, TlsErrors};
 pub use peers::{PeerTls, PeerTlsFiles};

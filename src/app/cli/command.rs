@@ -57,7 +57,7 @@ async fn carry_out(
     match command {
         Command::Ask(question) => ask::ask(question, inputs, is_terminal, out).await,
         Command::Import(args) => transfer::import(args, inputs, out).await,
-        Command::Export(args) => transfer::export(args, inputs, out).await,
+        Command::Export(args) => transfer::export(args, inputs, is_terminal, out).await,
         Command::Watch(args) => watch::watch(args, inputs, is_terminal, out).await,
         Command::Log(LogCommand::Check { paths }) => log_check::check(&paths, out).await,
         Command::Log(LogCommand::Dump { paths }) => log_dump::dump(&paths, out),

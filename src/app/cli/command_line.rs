@@ -67,9 +67,9 @@ pub enum Command {
     /// `lally get` and the other requests to a node.
     #[command(flatten)]
     Ask(Question),
-    /// Writes data from lines of JSON.
+    /// Writes data from Redis, from its files, or from lines of JSON.
     Import(ImportArgs),
-    /// Prints data as lines of JSON.
+    /// Prints data as lines of JSON, or as an RDB file.
     Export(ExportArgs),
     /// Prints changes as they happen.
     Watch(WatchArgs),

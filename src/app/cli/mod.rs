@@ -19,7 +19,6 @@ mod log_repair;
 mod manual;
 mod remote;
 mod secrets;
-mod session;
 mod transfer;
 mod watch;
 

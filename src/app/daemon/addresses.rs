@@ -26,6 +26,7 @@ pub(crate) struct Addresses {
     /// For clients of Redis, with the actual port.
     pub(crate) redis: Option<(TcpListener, SocketAddr)>,
     pub(crate) redis_socket: Option<UnixSocket>,
+    pub(crate) redis_addr: AdvertiseAddr,
     /// Where this node listens, with the actual ports.
     pub(crate) http_bound: SocketAddr,
     pub(crate) grpc_bound: SocketAddr,
@@ -63,7 +64,18 @@ impl Addresses {
         let grpc_addr = advertised.with_port(grpc_bound.port());
         let for_clients = AdvertiseAddr { port: None, ..advertised };
         let http_addr = for_clients.with_port(http_bound.port());
-        Ok(Self { http, grpc, redis, redis_socket, http_bound, grpc_bound, http_addr, grpc_addr })
+        let redis_addr = config.redis_advertise_addr.clone().unwrap_or(for_clients);
+        Ok(Self {
+            http,
+            grpc,
+            redis,
+            redis_socket,
+            redis_addr,
+            http_bound,
+            grpc_bound,
+            http_addr,
+            grpc_addr,
+        })
     }
 }
 

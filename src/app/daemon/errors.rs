@@ -6,6 +6,7 @@ use std::path::Path;
 
 use crate::adapters::config::ConfigError;
 use crate::adapters::data_dir::DataDirError;
+use crate::adapters::transfer::redis_files::is_from_redis;
 use crate::app::IdentityError;
 use crate::ports::LogError;
 
@@ -52,6 +53,9 @@ pub enum RunError {
     /// A command cannot reach its node.
     #[error("{0}")]
     Unreachable(String),
+    /// An import has left keys out, or would. It has listed them.
+    #[error("{0}")]
+    Incomplete(String),
     /// A server ended unexpectedly.
     #[error("the {server} failed: {error}")]
     Server {
@@ -67,13 +71,14 @@ pub enum RunError {
 
 impl RunError {
     /// The exit code of the process: 2 for a user error, 3 if the key does not exist, 4 if the quorum was not
-    /// met, 5 if the node cannot be reached, 65 (`EX_DATAERR`) for a corrupt log, 1 for everything else.
+    /// met, 5 if the node cannot be reached, 6 if an import is incomplete, 65 (`EX_DATAERR`) for a corrupt log, 1 for everything else.
     pub const fn exit_code(&self) -> u8 {
         match self {
             Self::Config(_) | Self::Usage(_) => 2,
             Self::NoSuchKey(_) => 3,
             Self::QuorumMissed(_) => 4,
             Self::Unreachable(_) => 5,
+            Self::Incomplete(_) => 6,
             Self::Log(LogError::Corrupt { .. }) | Self::Damaged(_) => 65,
             _ => 1,
         }
@@ -89,12 +94,17 @@ impl From<DataDirError> for RunError {
     }
 }
 
-/// Reports a log that does not exist as an error of the user. `setting` says where the path was given. A disk
+/// Reports a log that does not exist, or is from Redis, as an error of the user. `setting` says where the path was given. A disk
 /// failure is not the user's error.
 pub(crate) fn refuse_missing(log: &Path, setting: &str) -> Result<(), RunError> {
     use io::ErrorKind as Kind;
-    let Err(error) = log.metadata() else { return Ok(()) };
     let path = log.display();
+    if is_from_redis(log) {
+        return Err(RunError::Usage(format!(
+            "{setting}{path} is data of Redis, not a log; start a node without it, and run: lally import {path}"
+        )));
+    }
+    let Err(error) = log.metadata() else { return Ok(()) };
     let is_mistaken =
         matches!(error.kind(), Kind::NotFound | Kind::NotADirectory | Kind::PermissionDenied);
     Err(if is_mistaken {

@@ -6,6 +6,7 @@
 
 mod addresses;
 mod allocator;
+mod backups;
 mod descriptors;
 pub(crate) mod errors;
 mod hooks;

@@ -27,6 +27,7 @@ use crate::app::{Node, NodeParts, NodeSettings};
 
 use super::addresses::Addresses;
 use super::allocator::release_freed_memory;
+use super::backups::Schedule;
 use super::descriptors::raise_limit;
 use super::errors::RunError;
 use super::hooks::HookPlan;
@@ -244,6 +245,14 @@ impl Running {
         let programs = RedisPrograms::new(&options, rand::random());
         node.run_programs_of(Arc::new(programs.clone()));
         let ((tcp, bound), unix) = (addresses.redis.unzip(), addresses.redis_socket);
+        if let Some(bound) = bound {
+            let port = addresses.redis_addr.port.unwrap_or(bound.port());
+            programs.advertise(id, addresses.redis_addr.host, port);
+        }
+        if let Some(schedule) = Schedule::of(config, id) {
+            let running = schedule.run(node.client_api(), options.metrics(&http_shutdown));
+            servers.spawn(http_shutdown.close.clone().run_until_cancelled_owned(running));
+        }
         if tcp.is_some() || unix.is_some() {
             let (api, shutdown) = (Arc::clone(&clients), http_shutdown.clone());
             let security = credentials.redis_security();

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedMutexGuard};
 
 use crate::domain::{
     Bucket, BucketSet, Cursor, DATABASES, Digest, DigestLevel, Editor, Effect, Entry, Events,
@@ -56,7 +56,9 @@ pub struct Keyspace {
     pub(super) flushed: Notify,
     /// Each key is queued for the time when its record is [due](Record::due), or for an earlier one.
     pub(super) due: Mutex<ExpiryQueue>,
-    /// Held during a recount, so that there is only one at a time.
+    /// Held by a [`Frozen`], so that there is only one at a time.
+    pub(super) freezing: Arc<tokio::sync::Mutex<()>>,
+    /// The same for a recount.
     recounting: Mutex<()>,
 }
 
@@ -76,8 +78,39 @@ struct PartitionState {
     entries: u64,
     /// How many records each database has in it.
     records: [u32; DATABASES as usize],
-    /// While the partition is recounted: what the records that have changed were when that began.
-    changed: Option<BTreeMap<Key, Record>>,
+    /// While a recount or a [`Frozen`] needs them: what the records that have changed were when it began.
+    before_recount: Earlier,
+    before_freeze: Earlier,
+}
+
+type Earlier = Option<BTreeMap<Key, Record>>;
+
+/// All records as they were at one moment. Until a partition is read, it keeps what its records were before they change.
+pub(super) struct Frozen {
+    store: Arc<Keyspace>,
+    /// The flush marks that were not swept yet.
+    marks: [Option<Version>; DATABASES as usize],
+    _turn: OwnedMutexGuard<()>,
+}
+
+impl Frozen {
+    pub(super) fn records(self) -> impl Iterator<Item = Record> {
+        let marks = self.marks;
+        let records = Partition::all()
+            .flat_map(move |it| self.store.earlier_records(it, |state| state.before_freeze.take()));
+        records.map(move |it| {
+            marks
+                .get(split_database(it.key()).0 as usize)
+                .and_then(|mark| it.flushed((*mark)?))
+                .unwrap_or(it)
+        })
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        self.store.partitions.iter().for_each(|it| it.lock().before_freeze = None);
+    }
 }
 
 /// A snapshot of a record, into which writes are merged before they are logged.
@@ -139,6 +172,7 @@ impl Keyspace {
             events: AtomicU16::new(0),
             flushed: Notify::new(),
             due: Mutex::default(),
+            freezing: Arc::default(),
             recounting: Mutex::default(),
         }
     }
@@ -288,7 +322,8 @@ impl Keyspace {
         let (mut partition, mut effect) = (self.partition(hash.partition()).lock(), None);
         let mark = self.mark_of(key.as_bytes());
         self.store.update(hash, key.as_bytes(), &mut |record| {
-            if let Some(changed) = &mut partition.changed {
+            let PartitionState { before_recount, before_freeze, .. } = &mut *partition;
+            for changed in [before_recount, before_freeze].into_iter().flatten() {
                 changed.entry(key.whole()).or_insert_with(|| record.clone());
             }
             match mark.and_then(|mark| Some((mark, mark.unswept()?))) {
@@ -664,14 +699,10 @@ impl Keyspace {
             let state = self.partition(partition);
             let mut drift = {
                 let mut state = state.lock();
-                state.changed = Some(BTreeMap::new());
+                state.before_recount = Some(BTreeMap::new());
                 state.digests
             };
-            let scanned: Vec<_> =
-                self.records(KeyHash::all_of(partition)).map(|(_, it)| it).collect();
-            let changed = state.lock().changed.take().unwrap_or_default();
-            let unchanged = scanned.iter().filter(|it| !changed.contains_key(&Key::of_record(it)));
-            for record in unchanged.chain(changed.values()) {
+            for record in self.earlier_records(partition, |state| state.before_recount.take()) {
                 record.visit_fingerprints(KeyHash::of_bytes(record.key()), |hash, print| {
                     drift
                         .get_mut(hash.bucket().index() % PARTITION_BUCKETS)
@@ -683,6 +714,28 @@ impl Keyspace {
             wrong += drift.iter().filter(|drift| **drift != 0).count() as u64;
         }
         wrong
+    }
+
+    /// Begins to keep what records are now. No commit may be merged meanwhile.
+    pub(super) fn freeze(self: &Arc<Self>, turn: OwnedMutexGuard<()>) -> Frozen {
+        // In this order, because the sweep may end in between.
+        let marks = self.marks.each_ref().map(FlushMark::unswept);
+        self.partitions.iter().for_each(|it| it.lock().before_freeze = Some(BTreeMap::new()));
+        Frozen { store: Arc::clone(self), marks, _turn: turn }
+    }
+
+    /// The records of a partition as they were when it began to keep what `take` returns.
+    fn earlier_records(
+        &self,
+        partition: Partition,
+        take: fn(&mut PartitionState) -> Earlier,
+    ) -> Vec<Record> {
+        let mut records: Vec<_> =
+            self.records(KeyHash::all_of(partition)).map(|(_, it)| it).collect();
+        let changed = take(&mut self.partition(partition).lock()).unwrap_or_default();
+        records.retain(|it| changed.is_empty() || !changed.contains_key(&Key::of_record(it)));
+        records.extend(changed.into_values());
+        records
     }
 
     /// Makes the digest of a bucket wrong, for tests of the repair.

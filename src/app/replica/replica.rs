@@ -19,9 +19,9 @@ use crate::app::runtime::store_scans::StoreScans;
 use crate::app::watching::feed::ChangeFeed;
 use crate::domain::data::bitmap::Bitmap;
 use crate::domain::{
-    Arrival, ClockError, Cursor, Entry, EventClass, Events, Floor, InternalKey, Key, KeyChange,
-    KeyHash, KeyPage, KeyState, KeyType, KeyedEntry, Life, Merged, NodeId, Part, ReadTarget,
-    ShareId, Timestamp, Value, Version, effective_time,
+    Arrival, ClockError, Cursor, DATABASES, Entry, EventClass, Events, Floor, InternalKey, Key,
+    KeyChange, KeyHash, KeyPage, KeyState, KeyType, KeyedEntry, Life, Merged, NodeId, Part,
+    ReadTarget, Record, ShareId, Timestamp, Value, Version, effective_time, split_database,
 };
 use crate::ports::{
     ApplyError, Clock, LogError, LogRecord, OpKind, OpLog, Origin, Refusal, Replayed, WriteReply,
@@ -299,6 +299,22 @@ impl Replica {
             KeyPage::fill(from, limit, |from, limit| store.list(None, from, &prefix, limit, now))
         };
         self.scans.run(&self.store, list).await
+    }
+
+    /// The live keys with this prefix at one moment, and that moment. `None` if the runtime stops. Cancel safe.
+    pub(crate) async fn snapshot(&self, prefix: Vec<u8>) -> Option<(Timestamp, Vec<Record>)> {
+        let (turn, reading) =
+            (Arc::clone(&self.store.freezing).lock_owned().await, self.visibility.read().await);
+        let (now, frozen) = (self.hlc.now(), self.store.freeze(turn));
+        drop(reading);
+        let is_wanted = move |it: &Record| {
+            it.key().starts_with(&prefix)
+                && split_database(it.key()).0 < DATABASES
+                && it.key_type(now).is_some()
+        };
+        self.scans
+            .run(&self.store, move |_| Some((now, frozen.records().filter(is_wanted).collect())))
+            .await
     }
 
     /// Whether the disk has no space for values.

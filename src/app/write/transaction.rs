@@ -335,14 +335,6 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
         self.lacks_versions |= begun.is_none();
         Some(ShareId { node: self.replica.hlc.node(), begun: begun? })
     }
-
-    /// Where an element is written that a client has given a position. If a floor covers that, the home node could raise the floor
-    /// before it has seen the element. So it goes right behind.
-    pub(super) fn free_position(&mut self, member: &Key) -> Key {
-        let is_covered = self.draft_of(member).is_some_and(|it| it.floor_over(member).is_some());
-        let behind = member.member().filter(|_| is_covered).map(|name| [name, &[0]].concat());
-        behind.and_then(|name| member.with_member(name).ok()).unwrap_or_else(|| member.clone())
-    }
 }
 
 impl Transaction for StoreTransaction<'_, '_> {
@@ -484,6 +476,12 @@ impl Transaction for StoreTransaction<'_, '_> {
         }
         self.write(cell.clone(), content);
         Ok(())
+    }
+
+    fn free_position(&mut self, member: &Key) -> Key {
+        let is_covered = self.draft_of(member).is_some_and(|it| it.floor_over(member).is_some());
+        let behind = member.member().filter(|_| is_covered).map(|name| [name, &[0]].concat());
+        behind.and_then(|name| member.with_member(name).ok()).unwrap_or_else(|| member.clone())
     }
 
     fn remove(&mut self, cell: &Key) {

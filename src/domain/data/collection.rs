@@ -139,6 +139,12 @@ impl Collection {
         sorted.into_iter().chain(rest)
     }
 
+    /// All members, in the order in which clients get those of this type.
+    pub fn in_order(&self, key_type: KeyType) -> impl Iterator<Item = Element<'_>> {
+        let fields = if key_type == KeyType::Map { self.len() } else { 0 };
+        self.fields(0..fields).chain(self.range(fields..usize::MAX))
+    }
+
     /// The names of all members.
     pub fn names(&self) -> impl ExactSizeIterator<Item = Unpacked<'_>> {
         self.members.items(0..usize::MAX).map(|item| item.name().unwrap_or(Unpacked::Held(&[])))

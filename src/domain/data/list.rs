@@ -84,8 +84,8 @@ pub fn find<'a>(
     end.first(ranks.clone().zip(list.range(ranks))).filter(move |(_, it)| *it.value() == *value)
 }
 
-/// The bytes are in the order of the numbers.
-pub(super) const fn position(number: i64) -> [u8; 8] {
+/// The position with this number. The bytes are in the order of the numbers.
+pub const fn position(number: i64) -> [u8; 8] {
     (number.cast_unsigned() ^ SIGN).to_be_bytes()
 }
 

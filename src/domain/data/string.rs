@@ -8,8 +8,16 @@ use super::collection::IndexRange;
 
 /// A string with these bytes. HTTP clients see it as text if it is UTF-8.
 pub fn value(bytes: &[u8], until: Option<Timestamp>) -> Value {
-    let is_text = bytes.is_ascii() || std::str::from_utf8(bytes).is_ok();
-    Value::build(if is_text { ValueKind::Text } else { ValueKind::Binary } as u8, bytes, until)
+    Value::build(kind(bytes) as u8, bytes, until)
+}
+
+/// The kind of that string.
+pub fn kind(bytes: &[u8]) -> ValueKind {
+    if bytes.is_ascii() || std::str::from_utf8(bytes).is_ok() {
+        ValueKind::Text
+    } else {
+        ValueKind::Binary
+    }
 }
 
 /// The part of a string of this length that a range selects.

@@ -38,7 +38,7 @@ enum For {
 }
 
 /// Each call with a body, who may make it (docs/security.md), and what it answers to those.
-const CALLS: [(&str, &str, &str, For, u16); 28] = [
+const CALLS: [(&str, &str, &str, For, u16); 30] = [
     ("GET", "/healthz", "", For::Everybody, 200),
     ("GET", "/readyz", "", For::Everybody, 200),
     ("GET", "/openapi.json", "", For::Everybody, 200),
@@ -60,6 +60,8 @@ const CALLS: [(&str, &str, &str, For, u16); 28] = [
     ("POST", "/count", "{}", For::Readers, 200),
     ("GET", "/watch", "", For::Readers, 200),
     ("POST", "/copies", r#"{"key":"k"}"#, For::Readers, 200),
+    ("POST", "/export", "{}", For::Readers, 200),
+    ("POST", "/import", "a header without a step.", For::Writers, 200),
     ("GET", "/slow-requests", "", For::Readers, 200),
     ("GET", "/access", "", For::Readers, 200),
     ("DELETE", "/remove", r#"{"key":"k"}"#, For::Writers, 200),

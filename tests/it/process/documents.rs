@@ -4,7 +4,7 @@
 //! and identities that a reader replaces too are others. A block that is new is run without being
 //! registered anywhere. What needs more than a test has is in [`ELSEWHERE`] (another test does it) or in
 //! [`PARTLY`], whose blocks are checked as far as they can be. The blocks of the README build on each other, so
-//! `readme.rs` runs them.
+//! `readme.rs` runs them. `tests/redis/migration` runs those of `docs/migrating.md`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -351,8 +351,9 @@ fn check_value(setting: &str, help: &str) -> Result<(), String> {
 fn every_block_of_the_documents_does_what_it_is_there_for() {
     let (mut wrong, mut ran) = (Vec::new(), 0);
     for block in blocks() {
-        let listed =
-            block.document == "README.md" || block.is_in(&ELSEWHERE) || block.is_in(&PARTLY);
+        let listed = ["README.md", "docs/migrating.md"].contains(&block.document.as_str())
+            || block.is_in(&ELSEWHERE)
+            || block.is_in(&PARTLY);
         let done = match (block.language.as_str(), listed) {
             ("sh", true) => check_names(&block.text),
             ("sh", false) => {

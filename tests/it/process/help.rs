@@ -77,12 +77,14 @@ fn every_example_of_a_command_succeeds() {
     ] {
         fs::write(dir.join(name), text).unwrap();
     }
+    fs::write(dir.join("dump.rdb"), super::migration::RDB).unwrap();
     let node = Setup::new().args(REDIS).start_ready();
     let (http, redis) = (node.http().to_string(), address(&node).to_string());
     let mut terminal = open(dir);
     terminal.paste(&format!("export LALLY_HTTP_PORT={}", node.http().port()));
     let mut examples = all_examples(&CommandLine::command());
-    examples.retain(|example| !starts_a_node(example));
+    // `tests/redis/migration` has a server to import from.
+    examples.retain(|example| !starts_a_node(example) && !example.contains("import redis://"));
     assert!(examples.len() >= 55, "{examples:#?}");
     for (number, example) in examples.iter().enumerate() {
         add_keys(&node);

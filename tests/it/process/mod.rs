@@ -61,6 +61,7 @@ mod log_refusals;
 mod log_repair;
 mod lost_disk;
 mod many_keys;
+mod migration;
 mod mutated;
 mod mutated_commands;
 pub(super) mod mutation;

@@ -18,7 +18,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     (
         "set K 1 ex 100",
         "r",
-        "get K,mget O K,strlen K,getrange K 0 1,substr K 0 1,exists O K,touch K",
+        "get K,mget O K,strlen K,dump K,getrange K 0 1,substr K 0 1,exists O K,touch K",
     ),
     ("set K 1 ex 100", "r", "type K,ttl K,pttl K,expiretime K,pexpiretime K,object encoding K"),
     ("set K 1 ex 100", "r", "memory usage K,getex K,copy K O replace,watch K"),
@@ -116,7 +116,7 @@ const WITHOUT_EXAMPLES: &str = "function fcall fcall_ro \
     multi exec discard unwatch eval evalsha eval_ro evalsha_ro script keys scan randomkey dbsize \
     flushdb flushall wait publish subscribe psubscribe unsubscribe punsubscribe pubsub auth hello ping echo select quit reset \
     client command info config time cluster slowlog latency role lastsave module acl readonly readwrite \
-    spublish ssubscribe sunsubscribe monitor";
+    spublish ssubscribe sunsubscribe monitor restore restore-asking sentinel replconf sync";
 
 /// Two nodes with different rules. Node `n` refuses to read `secret{n}:*` and to change `frozen{n}:*`. One is the home node.
 fn with_different_policies() -> Vec<Node> {

@@ -108,13 +108,18 @@ impl BackupDir {
                 return Err(BackupError::NotEmpty { dir: dir.to_owned() });
             }
         }
-        let draft = draft_of(&dir.join(file_name(FileKind::Snapshot, 1)));
+        let draft = draft_of(&Self::file_in(dir));
         let mut open = File::options();
         open.create(true).truncate(true).read(true).write(true).mode(FILE_MODE);
         let file = open.open(&draft).map_err(|error| io_error(&draft, error))?;
         let (bytes, unsynced, is_complete) = (0, 0, false);
         let dir = dir.to_owned();
         Ok(Self { dir, _lock: lock, draft, file, bytes, unsynced, is_new, is_complete })
+    }
+
+    /// The file that a complete backup has in its directory.
+    pub fn file_in(dir: &Path) -> PathBuf {
+        dir.join(file_name(FileKind::Snapshot, 1))
     }
 
     /// Writes the next piece.
@@ -140,7 +145,7 @@ impl BackupDir {
     pub fn finish(mut self) -> Result<BackupWritten, BackupError> {
         self.file.sync_all().map_err(|error| self.failed(error))?;
         let records = self.verify().map_err(BackupError::Incomplete)?;
-        let path = self.dir.join(file_name(FileKind::Snapshot, 1));
+        let path = Self::file_in(&self.dir);
         publish(&self.draft, &path).map_err(|unmade| match LogError::from(unmade) {
             LogError::DiskFull => {
                 BackupError::DiskFull { dir: self.dir.clone(), bytes: self.bytes }

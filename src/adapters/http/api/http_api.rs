@@ -244,7 +244,7 @@ impl HttpApi {
         self.bytes(request, waited).await
     }
 
-    async fn bytes<B>(
+    pub(crate) async fn bytes<B>(
         &self,
         request: (&HeaderMap, B),
         waited: &mut Duration,

@@ -70,7 +70,7 @@ pub(crate) async fn batch(
 }
 
 /// How a batch counts in the metrics. A refusal counts only if the node is the cause, as with `memory_full`. Others,
-/// such as `wrong_type` or `condition_failed`, are results that clients expect. `lally export` gets one for each map.
+/// such as `wrong_type` or `condition_failed`, are results that clients expect.
 fn batch_outcome(outcomes: &[Outcome]) -> Outcome {
     let is_failure =
         |outcome: &&Outcome| outcome.code().is_some_and(|code| status(code).is_server_error());

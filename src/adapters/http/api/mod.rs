@@ -11,4 +11,5 @@ pub(crate) mod raw_values;
 pub(crate) mod routes;
 mod schemas;
 pub(crate) mod service;
+mod transfer;
 pub(crate) mod watch;

@@ -292,7 +292,7 @@ mod tests {
         let schemas = schemas.as_object().unwrap();
         let requests: Vec<_> =
             schemas.iter().filter(|(name, _)| name.ends_with("Request")).collect();
-        assert_eq!(requests.len(), 13);
+        assert_eq!(requests.len(), 14);
         for (name, schema) in requests {
             let mut properties = schema["properties"].as_object().unwrap().clone();
             if name == "AddRequest" {

@@ -20,7 +20,7 @@ use crate::ports::OpKind;
 use super::data_request::DataCall;
 use super::http_api::HttpApi;
 use super::raw_values::VALUES_PATH;
-use super::{inspect, many_keys, operators, watch};
+use super::{inspect, many_keys, operators, transfer, watch};
 
 /// The path of the call with changes as they happen.
 pub(crate) const WATCH_PATH: &str = "/watch";
@@ -185,6 +185,28 @@ pub(crate) const ROUTES: &[Route] = &[
         response: Content::Schema("Count"),
         errors: &[NotReady, ShuttingDown],
         ..call(("POST", "/count"), READ, ("count", "Counts keys"))
+    },
+    Route {
+        handler: |method| on(method, transfer::export),
+        request: Some(Content::Schema("ExportRequest")),
+        response: Content::Bytes,
+        errors: &[Vetoed, NotReady, ShuttingDown],
+        ..call(
+            ("POST", "/export"),
+            READ,
+            ("export", "A snapshot, as lines of JSON or as an RDB file"),
+        )
+    },
+    Route {
+        handler: |method| on(method, transfer::import),
+        request: Some(Content::Bytes),
+        response: Content::Object,
+        errors: &[Vetoed, NotReady, ShuttingDown, DurabilityLag, DiskFull, MemoryFull],
+        ..call(
+            ("POST", "/import"),
+            WRITE,
+            ("import", "Only for lally import; the format may change"),
+        )
     },
     Route {
         handler: |method| on(method, watch::watch),

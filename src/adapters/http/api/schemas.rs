@@ -176,6 +176,8 @@ pub(super) fn schemas() -> Value {
             "limit": { "type": "integer", "minimum": 1, "maximum": MAX_PAGE_KEYS, "default": 1_000 },
             "cursor": { "type": "string", "pattern": CURSOR_PATTERN, "description": "The next of an earlier page." } })),
         "CountRequest": request(&[], json!({ "prefix": stored_key })),
+        "ExportRequest": request(&[], json!({
+            "prefix": stored_key, "format": { "type": "string", "enum": ["json", "rdb"] } })),
         "RemoveRequest": request(&["key"], json!({
             "key": key, "member": member, "if_timestamp": if_timestamp, "quorum": quorum,
             "timeout_ms": timeout })),

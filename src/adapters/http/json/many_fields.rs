@@ -8,6 +8,7 @@ use serde::Deserialize;
 use crate::adapters::clients::errors::ApiError;
 use crate::adapters::entry_json::JsonBytes;
 use crate::adapters::http::request::limits::SizeLimits;
+use crate::adapters::transfer::export::Format;
 use crate::domain::QuorumSpec;
 use crate::ports::{Listing, RequestOptions};
 
@@ -69,6 +70,20 @@ pub(crate) fn parse_listing(body: &[u8]) -> Result<Listing, ApiError> {
 pub(crate) fn parse_count(body: &[u8]) -> Result<Vec<u8>, ApiError> {
     let fields: CountFields<'_> = parse(or_empty(body), COUNT_FORM, "")?;
     Ok(prefix(fields.prefix))
+}
+
+/// Parses an export. Returns the prefix and the format.
+pub(crate) fn parse_export(body: &[u8]) -> Result<(Vec<u8>, Format), ApiError> {
+    #[derive(Deserialize, Default)]
+    #[serde(default, deny_unknown_fields)]
+    struct Fields<'a> {
+        #[serde(borrow)]
+        prefix: Option<JsonBytes<'a>>,
+        format: Format,
+    }
+    let fields: Fields<'_> =
+        parse(or_empty(body), r#"{"prefix": string, "format": "json" or "rdb"}"#, "")?;
+    Ok((prefix(fields.prefix), fields.format))
 }
 
 /// Every field is optional, so the body is, too.

@@ -75,6 +75,7 @@ impl Collector for Scrape {
         self.encode_latencies(&mut encoder)?;
         self.encode_slow(&mut encoder)?;
         self.encode_commands(&mut encoder)?;
+        self.encode_backups(&mut encoder)?;
         let cluster = self.api.cluster();
         Self::encode_home(&cluster, &mut encoder)?;
         let members = cluster.members;
@@ -197,6 +198,28 @@ impl Scrape {
             family.encode_family(&[("member", id.as_str())])?.encode_gauge(&member.hints)?;
         }
         Self::encode_clocks(encoder, members)
+    }
+
+    fn encode_backups(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let times = *self.metrics.backups.lock();
+        let age = times.map(|it| jiff::Timestamp::now().duration_since(it.last).unsigned_abs());
+        for (name, help, value) in [
+            (
+                "backup_age_seconds",
+                "Age of the last good scheduled backup; 0 without a schedule",
+                age,
+            ),
+            (
+                "backup_interval_seconds",
+                "Time between scheduled backups; 0 without a schedule",
+                times.map(|it| it.interval),
+            ),
+        ] {
+            encoder
+                .encode_descriptor(name, help, None, MetricType::Gauge)?
+                .encode_gauge(&value.unwrap_or_default().as_secs_f64())?;
+        }
+        Ok(())
     }
 
     fn encode_home(cluster: &ClusterStatus, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {

@@ -386,6 +386,25 @@ mod tests {
             Err(crate::ports::ClientError::ShuttingDown)
         }
 
+        async fn import(
+            &self,
+            _: bytes::Bytes,
+            _: crate::domain::Access,
+        ) -> Result<Option<crate::ports::ProgramAnswer>, crate::ports::ClientError> {
+            Ok(None)
+        }
+
+        async fn snapshot(
+            &self,
+            _: Vec<u8>,
+        ) -> Result<crate::ports::Snapshot, crate::ports::ClientError> {
+            Err(crate::ports::ClientError::ShuttingDown)
+        }
+
+        fn home(&self) -> Option<crate::domain::Home> {
+            None
+        }
+
         async fn wait_for_copies(
             &self,
             _: u32,

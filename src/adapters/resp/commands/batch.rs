@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes};
@@ -15,7 +16,7 @@ use crate::adapters::clients::reply_budget::{Reservation, UNCOUNTED_BYTES};
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::parser::Argument;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::adapters::resp::server::shared::Shared;
+use crate::adapters::resp::server::shared::{Shared, encode_texts};
 use crate::domain::{Access, Key, Role};
 use crate::ports::{Program, Transaction};
 
@@ -169,17 +170,10 @@ impl Program for Batch {
             data.begin();
         }
         let mut context = Context {
-            data,
-            reply,
             db: self.caller.db,
-            access: &self.caller.access,
-            server: &self.server,
             reporter: Reporter::new(self.caller.tracks),
             is_waiting: self.caller.is_waiting,
-            may_wait: false,
-            scripts_end: None,
-            lacked_room: false,
-            counts_reads: false,
+            ..Context::new(data, reply, &self.caller.access, &self.server)
         };
         let mut arguments: Vec<&[u8]> = Vec::with_capacity(8);
         let (mut is_kept, written_before) = (true, context.data.written());
@@ -246,6 +240,9 @@ impl Program for Batch {
         if self.watched.is_some() {
             context.data.end(is_kept);
         }
+        if context.data.written() > written_before {
+            self.server.imports.client_writes.fetch_add(1, Ordering::Relaxed);
+        }
         let (mut reply, reservation) = context.reply.into_parts();
         *self.reserved.lock() = Some(reservation);
         context.reporter.report.encode(&mut reply);
@@ -289,13 +286,7 @@ impl Program for Batch {
         out.put_u32(*db);
         let tracks = u8::from(tracks.reads) << 2 | u8::from(tracks.writes) << 3;
         out.put_u8(u8::from(*is_resp3) | u8::from(*is_waiting) << 1 | tracks);
-        out.put_u8(access.role() as u8);
-        for texts in [access.prefixes(), access.denied()] {
-            out.put_u32(u32::try_from(texts.len()).unwrap_or(u32::MAX));
-            for one in texts {
-                text(&mut out, one.as_bytes());
-            }
-        }
+        encode_access(access, &mut out);
         let room = self.max_reply_bytes.min(self.server.reply_budget.room());
         out.put_u32(u32::try_from(room).unwrap_or(u32::MAX));
         match &self.watched {
@@ -334,20 +325,7 @@ pub(crate) fn decode(server: &Arc<Shared>, bytes: &Bytes) -> Option<Batch> {
     let flags = rest.try_get_u8().ok()?;
     let (is_resp3, is_waiting) = (flags & 1 != 0, flags & 2 != 0);
     let tracks = Tracks { reads: flags & 4 != 0, writes: flags & 8 != 0 };
-    let role = rest.try_get_u8().ok()?;
-    let role = Role::ALL.into_iter().find(|known| *known as u8 == role)?;
-    let (mut prefixes, mut denied) = (Vec::new(), Vec::new());
-    for texts in [&mut prefixes, &mut denied] {
-        for _ in 0..rest.try_get_u32().ok()? {
-            texts.push(String::from_utf8(bytes.get(text(&mut rest)?)?.to_vec()).ok()?);
-        }
-    }
-    let access = if prefixes.is_empty() {
-        Access::to_all_keys(role)
-    } else {
-        Access::to_prefixes(role, prefixes).ok()?
-    };
-    let access = access.denying(&denied);
+    let access = decode_access(&mut rest)?;
     let mut batch = Batch::new(
         Arc::clone(server),
         Caller { db, is_resp3, is_waiting, tracks, access },
@@ -372,6 +350,32 @@ pub(crate) fn decode(server: &Arc<Shared>, bytes: &Bytes) -> Option<Batch> {
         batch.commands.push((Command::find(name)?, begun..batch.arguments.len()));
     }
     rest.is_empty().then_some(batch)
+}
+
+pub(super) fn encode_access(access: &Access, out: &mut Vec<u8>) {
+    out.put_u8(access.role() as u8);
+    for texts in [access.prefixes(), access.denied()] {
+        out.put_u32(u32::try_from(texts.len()).unwrap_or(u32::MAX));
+        out.put_slice(&encode_texts(texts));
+    }
+}
+
+pub(super) fn decode_access(rest: &mut &[u8]) -> Option<Access> {
+    let role = rest.try_get_u8().ok()?;
+    let role = Role::ALL.into_iter().find(|known| *known as u8 == role)?;
+    let (mut prefixes, mut denied) = (Vec::new(), Vec::new());
+    for texts in [&mut prefixes, &mut denied] {
+        for _ in 0..rest.try_get_u32().ok()? {
+            let len = rest.try_get_u32().ok()?;
+            texts.push(String::from_utf8(rest.split_off(..len as usize)?.to_vec()).ok()?);
+        }
+    }
+    let access = if prefixes.is_empty() {
+        Access::to_all_keys(role)
+    } else {
+        Access::to_prefixes(role, prefixes).ok()?
+    };
+    Some(access.denying(&denied))
 }
 
 /// The outcome of a command that has failed.

@@ -156,11 +156,14 @@ pub(crate) enum SessionCall {
     PubSub,
     Quit,
     ReadOnly,
+    ReplConf,
     Reset,
     Role,
     Select,
+    Sentinel,
     SlowLog,
     Subscribe,
+    Sync,
     Unsubscribe,
     Unwatch,
     Wait,
@@ -203,8 +206,8 @@ impl Command {
 
     /// Whether a transaction may contain it. A token must not travel to the home node.
     pub(crate) const fn works_in_transactions(&self) -> bool {
-        use SessionCall::{Auth, Hello, Monitor};
-        !matches!(self.run, Run::Refused(_) | Run::Session(Auth | Hello | Monitor))
+        use SessionCall::{Auth, Hello, Monitor, Sync};
+        !matches!(self.run, Run::Refused(_) | Run::Session(Auth | Hello | Monitor | Sync))
     }
 
     /// Whether the connection runs it after the commands on the data, if it is in a transaction.

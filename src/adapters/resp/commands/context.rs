@@ -6,7 +6,7 @@ use crate::adapters::resp::protocol::numbers::{parse_float, parse_integer};
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::Shared;
 use crate::domain::data::Hash;
-use crate::domain::{Access, Collection, Key, KeyType, OpKind, Record, Timestamp};
+use crate::domain::{Access, Collection, Key, KeyType, OpKind, Record};
 use crate::ports::Transaction;
 
 use super::command::{Command, Flags, Run};
@@ -37,7 +37,29 @@ pub(crate) struct Context<'a> {
     pub(crate) counts_reads: bool,
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
+    /// For a client in database 0 that neither waits nor tracks keys.
+    pub(crate) fn new(
+        data: &'a mut dyn Transaction,
+        reply: Reply,
+        access: &'a Access,
+        server: &'a Shared,
+    ) -> Self {
+        Self {
+            data,
+            reply,
+            db: 0,
+            access,
+            server,
+            reporter: Reporter::default(),
+            is_waiting: false,
+            may_wait: false,
+            scripts_end: None,
+            lacked_room: false,
+            counts_reads: false,
+        }
+    }
+
     /// Carries out a command and writes its reply, which may be an error.
     pub(crate) fn execute(&mut self, command: &Command, arguments: &[&[u8]]) -> Done {
         let begun = self.reply.bytes.len();
@@ -205,7 +227,7 @@ impl Context<'_> {
 
     /// Milliseconds since the Unix epoch.
     pub(crate) fn now_ms(&self) -> i64 {
-        to_ms(self.data.now())
+        self.data.now().as_millis()
     }
 }
 
@@ -241,13 +263,4 @@ pub(crate) fn float(argument: &[u8]) -> Result<f64, CommandError> {
 /// Whether an argument is this word, in capitals or not.
 pub(crate) fn is(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())
-}
-
-pub(crate) const fn to_ms(time: Timestamp) -> i64 {
-    (time.as_nanos() / 1_000_000).cast_signed()
-}
-
-/// The time at this many milliseconds since the Unix epoch. It ends in the year 2554.
-pub(crate) fn from_ms(ms: i64) -> Timestamp {
-    Timestamp::from_nanos(u64::try_from(ms).unwrap_or_default().saturating_mul(1_000_000))
 }

@@ -134,6 +134,8 @@ fn every_command_on_data_has_a_case() {
         .iter()
         .filter(is_on_data)
         .filter(|it| !["ping", "echo", "time", "publish", "spublish"].contains(&it.name))
+        // Its argument is binary. `make migration` measures the same code.
+        .filter(|it| !it.name.starts_with("restore"))
     {
         let has_case = cases()
             .any(|(_, case, _)| case.split(' ').next().unwrap().eq_ignore_ascii_case(command.name));

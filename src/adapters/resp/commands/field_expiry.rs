@@ -2,10 +2,10 @@
 
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::KeyType;
+use crate::domain::{KeyType, Timestamp};
 use crate::ports::ExpiryCondition;
 
-use super::context::{Context, Done, from_ms, integer, is, to_ms};
+use super::context::{Context, Done, integer, is};
 use super::events::Class;
 use super::strings::invalid_expiry;
 
@@ -58,7 +58,8 @@ pub(crate) fn hexpire(ctx: &mut Context<'_>, args: &[&[u8]]) -> Done {
         _ => (ExpiryCondition::Exists, 3),
     };
     let names = fields(&args[rest..], "ERR Parameter `numFields` should be greater than 0")?;
-    let (until, is_over, mut is_changed) = (Some(from_ms(ms)), ms <= ctx.now_ms(), false);
+    let (until, is_over, mut is_changed) =
+        (Some(Timestamp::from_millis(ms)), ms <= ctx.now_ms(), false);
     ctx.reply.array(names.len());
     for name in names {
         let field = key.with_member(name)?;
@@ -114,7 +115,7 @@ pub(crate) fn httl(ctx: &mut Context<'_>, args: &[&[u8]]) -> Done {
     let names = fields(&args[2..], BAD_COUNT)?;
     let unit = if command.starts_with(b"hp") { 1 } else { 1_000 };
     let base = if command.ends_with(b"time") { 0 } else { ctx.now_ms() };
-    let rounded_up = |until| (to_ms(until) - base + unit - 1) / unit;
+    let rounded_up = |until: Timestamp| (until.as_millis() - base + unit - 1) / unit;
     ctx.reply.array(names.len());
     for name in names {
         let found = ctx.data.get(&key.with_member(name)?);

@@ -3,18 +3,17 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use bytes::Buf;
-
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::adapters::resp::scripts::engine::{Call, sha1};
+use crate::adapters::resp::scripts::engine::Call;
 use crate::adapters::resp::scripts::library::{Catalog, Library};
-use crate::adapters::resp::server::shared::encode_texts;
+use crate::adapters::transfer::rdb::writer::libraries_payload;
 use crate::domain::InternalKey;
 use crate::domain::data::string;
 
 use super::context::{Context, Done, is};
+use super::restore::open_payload;
 use super::scripting::key_count;
 use super::subcommands::{push_help, wrong_options};
 
@@ -23,10 +22,6 @@ const MAX_BYTES: usize = 32 << 20;
 
 const TOO_LARGE: CommandError =
     CommandError::new("OOM the libraries exceed 32 MiB; remove some with FUNCTION DELETE");
-
-const BAD_DUMP: CommandError = CommandError::new(
-    "ERR DUMP payload version or checksum are wrong; use FUNCTION LOAD for libraries from Redis",
-);
 
 /// `FCALL` and `FCALL_RO`.
 pub(crate) fn fcall(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -60,10 +55,8 @@ fn run_subcommand(c: &mut Context<'_>, name: &[u8], a: &[&[u8]]) -> Done {
         (b"RESTORE", [dump]) => restore(c, dump, b"APPEND")?,
         (b"RESTORE", [dump, policy]) => restore(c, dump, policy)?,
         (b"DUMP", []) => {
-            let catalog = catalog(c);
-            let codes: Vec<_> = catalog.libraries.values().map(|it| catalog.code(it)).collect();
-            let codes = encode_texts(&codes);
-            c.reply.bulk([sha1(&codes).as_bytes(), &codes].concat());
+            let codes = catalog(c).codes();
+            c.reply.bulk(libraries_payload(&codes));
         }
         (b"DELETE", [library]) => {
             let field = InternalKey::Functions.key().with_member(library)?;
@@ -110,10 +103,9 @@ fn load(c: &mut Context<'_>, options: &[&[u8]], code: &[u8]) -> Done {
         return Err(format!("ERR Library '{name}' already exists").into());
     }
     c.reply.bulk(&name);
-    store(c, &[(name, code)].into())
+    store(c, &[(name, code.to_vec())].into())
 }
 
-/// A dump is the SHA-1 of the rest, and then the code of each library with its length before it.
 fn restore(c: &mut Context<'_>, dump: &[u8], policy: &[u8]) -> Done {
     if is(policy, "FLUSH") {
         flush(c)?;
@@ -122,11 +114,9 @@ fn restore(c: &mut Context<'_>, dump: &[u8], policy: &[u8]) -> Done {
             "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
         ));
     }
-    let checked = dump.split_at_checked(40).filter(|(sum, rest)| *sum == sha1(rest).as_bytes());
-    let (mut rest, mut codes, old) = (checked.ok_or(BAD_DUMP)?.1, BTreeMap::new(), catalog(c));
-    while let Ok(len) = rest.try_get_u32() {
-        let code = rest.split_off(..len as usize).ok_or(BAD_DUMP)?;
-        let name = Library::name_in(code)?;
+    let (mut payload, mut codes, old) = (open_payload(dump)?, BTreeMap::new(), catalog(c));
+    while let Some(code) = payload.library()? {
+        let name = Library::name_in(&code)?;
         if is(policy, "APPEND") && old.libraries.contains_key(&name) {
             return Err(format!("ERR Library {name} already exists").into());
         }
@@ -137,7 +127,7 @@ fn restore(c: &mut Context<'_>, dump: &[u8], policy: &[u8]) -> Done {
 }
 
 /// Adds or replaces the libraries with these names.
-fn store(c: &mut Context<'_>, codes: &BTreeMap<String, &[u8]>) -> Done {
+fn store(c: &mut Context<'_>, codes: &BTreeMap<String, Vec<u8>>) -> Done {
     let (server, old) = (c.server, catalog(c));
     let (mut added, mut bytes) = (HashSet::new(), 0);
     for (name, code) in codes {

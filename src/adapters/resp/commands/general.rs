@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::adapters::resp::protocol::reply::CommandError;
 use crate::adapters::resp::server::messages::{Kind, check_name};
+use crate::adapters::resp::server::sentinel::SWITCH_MASTER;
 use crate::adapters::resp::server::shared::{PUBLISH, SPUBLISH, encode_texts};
 
 use super::command::SessionCall;
@@ -60,6 +61,10 @@ fn select(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
 /// `PUBLISH` and `SPUBLISH`. The message leaves after the writes before it.
 pub(crate) fn publish(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     check_name(a[1])?;
+    if a[1] == SWITCH_MASTER {
+        // It would send other clients and their tokens to any address.
+        return Err(CommandError::new("ERR only nodes publish to +switch-master"));
+    }
     let (kind, first) =
         if is(a[0], "spublish") { (Kind::Shard, SPUBLISH) } else { (Kind::Channel, PUBLISH) };
     let topic = (kind, Bytes::copy_from_slice(a[1]));

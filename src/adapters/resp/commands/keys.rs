@@ -3,9 +3,9 @@
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::CommandError;
 use crate::domain::data::list::End;
-use crate::domain::{Collection, Key, KeyType, Value};
+use crate::domain::{Collection, Key, KeyType, Timestamp, Value};
 
-use super::context::{Context, Done, from_ms, integer, is, to_ms};
+use super::context::{Context, Done, integer, is};
 use super::databases;
 use super::events::Class;
 use super::lists::push_all;
@@ -79,7 +79,7 @@ pub(crate) fn expire(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         return Err(CommandError::new("ERR GT and LT options at the same time are not compatible"));
     }
     let key = c.key(a[1])?;
-    let before = c.data.expires(&key).map(to_ms);
+    let before = c.data.expires(&key).map(Timestamp::as_millis);
     let is_allowed = c.data.key_type(&key).is_some()
         && !(nx && before.is_some())
         && !(xx && before.is_none())
@@ -90,7 +90,8 @@ pub(crate) fn expire(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             c.data.remove(&key);
             c.notify(Class::Generic, "del", &key);
         } else {
-            let until = if is_absolute { from_ms(ms) } else { after(c, number, unit) };
+            let until =
+                if is_absolute { Timestamp::from_millis(ms) } else { after(c, number, unit) };
             c.data.expire(&key, Some(until));
             c.notify(Class::Generic, "expire", &key);
         }
@@ -123,7 +124,7 @@ pub(crate) fn ttl(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     };
     let is_time = a[0].to_ascii_lowercase().ends_with(b"time");
     let ms = if is_time {
-        to_ms(until)
+        until.as_millis()
     } else {
         // Rounded up, since it has not expired yet.
         until.nanos_after(c.data.now()).div_ceil(1_000_000).cast_signed()

@@ -3,6 +3,7 @@
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::CommandError;
 use crate::adapters::resp::server::messages::INVALIDATIONS;
+use crate::adapters::resp::server::sentinel::SWITCH_MASTER;
 use crate::domain::{Access, Role};
 
 use super::command::{Command, Flags};
@@ -59,8 +60,9 @@ pub(crate) fn check_access(access: &Access, command: &Command, arguments: &[&[u8
     // A subscriber only gets the keyspace events for its own keys.
     let subscribes = matches!(command.name, "subscribe" | "psubscribe");
     let names = || rest.iter().filter(|name| !(subscribes && name.starts_with(b"__key")));
-    let is_covered =
-        |name: &&[u8]| access.covers_name(name) || (subscribes && *name == INVALIDATIONS);
+    let is_covered = |name: &&[u8]| {
+        access.covers_name(name) || (subscribes && [INVALIDATIONS, SWITCH_MASTER].contains(name))
+    };
     let count = if has(Flags::CHANNELS) { rest.len() } else { has(Flags::CHANNEL).into() };
     if !names().take(count).all(is_covered) {
         return Err(CommandError::new("NOPERM the token does not cover this channel"));

@@ -6,15 +6,15 @@ use super::command::{Command, Flags, Keys, Run};
 
 /// Their group, their names and the reason.
 const REFUSED: &[(&str, &str, &str)] = &[
-    ("generic", "dump restore migrate", "use lally export and lally import"),
+    ("generic", "migrate", "all writes would wait for another server; use DUMP and RESTORE"),
     (
         "server",
-        "replicaof slaveof psync sync replconf",
+        "replicaof slaveof psync",
         "every node accepts writes, and nodes join with --seed-node",
     ),
     ("server", "failover", "use lally failover"),
     ("server", "swapdb", "the database is a part of each key, so all keys would be written again"),
-    ("server", "save bgsave", "use lally backup"),
+    ("server", "save bgsave", "use lally backup, or backup_dir for a schedule"),
     (
         "server",
         "bgrewriteaof",
@@ -23,7 +23,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ("server", "shutdown", "stop the process with a signal"),
     ("generic", "waitaof", "fsync: always and write_quorum make each write wait for the disks"),
     ("server", "debug pfdebug pfselftest lolwut", "it is for the developers of Redis"),
-    ("connection", "asking restore-asking", "Redis Cluster is not supported"),
+    ("connection", "asking", "Redis Cluster is not supported"),
 ];
 
 pub(crate) static REFUSED_COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {

@@ -6,7 +6,7 @@ use crate::domain::data::{IndexRange, string};
 use crate::domain::{Key, KeyType, OpKind, Timestamp};
 
 use super::bitmaps::bitmap;
-use super::context::{Context, Done, float, from_ms, integer, is};
+use super::context::{Context, Done, float, integer, is};
 use super::events::Class;
 
 pub(crate) fn get(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
@@ -41,7 +41,11 @@ impl NewExpiry {
         let base = if is_absolute { 0 } else { c.now_ms() };
         let ms = number.checked_mul(unit).and_then(|ms| ms.checked_add(base));
         let ms = ms.filter(|_| number > 0).ok_or_else(|| invalid_expiry(command))?;
-        Ok(Some(Self::At(if is_absolute { from_ms(ms) } else { after(c, number, unit) })))
+        Ok(Some(Self::At(if is_absolute {
+            Timestamp::from_millis(ms)
+        } else {
+            after(c, number, unit)
+        })))
     }
 }
 

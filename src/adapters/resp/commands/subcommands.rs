@@ -25,6 +25,7 @@ const NAMES: &[(&str, &str)] = &[
     ("object", "encoding freq idletime refcount"),
     ("pubsub", "channels numpat numsub shardchannels shardnumsub"),
     ("script", "exists flush kill load"),
+    ("sentinel", "ckquorum get-master-addr-by-name master masters myid replicas sentinels slaves"),
     ("slowlog", "get len reset"),
     ("xgroup", "create createconsumer delconsumer destroy setid"),
     ("xinfo", "consumers groups stream"),

@@ -4,7 +4,7 @@ use super::command::SessionCall as Call;
 use super::command::{Command, Flags, Keys, Run};
 use super::{
     bitmaps, field_expiry, functions, general, geo, hashes, hyperloglogs, keys, lcs, listing,
-    lists, scripting, sets, sort, sorted_set_algebra, sorted_sets, streams, strings,
+    lists, restore, scripting, sets, sort, sorted_set_algebra, sorted_sets, streams, strings,
 };
 
 const W: u32 = Flags::WRITES;
@@ -169,6 +169,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Copies a key"),
     command("generic", "move", 3, G | R1, Keys::ONE, Run::Data(keys::copy),
         "Moves a key to another database"),
+    command("generic", "dump", 2, R, Keys::ONE, Run::Data(restore::dump),
+        "The value of a key in the format of Redis"),
+    command("generic", "restore", -4, G, Keys::ONE, Run::Data(restore::restore),
+        "Creates a key from what DUMP has returned"),
+    command("generic", "restore-asking", -4, G, Keys::ONE, Run::Data(restore::restore),
+        "The same, as MIGRATE sends it from a Redis Cluster"),
     command("generic", "sort", -2, G | R1, Keys::with_destination(sort::destination), Run::Data(sort::sort),
         "Sorts a list or a set, and perhaps stores the result"),
     command("generic", "sort_ro", -2, R, Keys::ONE, Run::Data(sort::sort),
@@ -507,6 +513,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Removes all keys of all databases"),
     command("server", "cluster", -2, N, Keys::NONE, Run::Session(Call::Cluster),
         "Says that Redis Cluster is not supported"),
+    command("server", "sentinel", -2, N, Keys::NONE, Run::Session(Call::Sentinel),
+        "Names the home node as the master"),
+    command("server", "replconf", -1, N | Flags::ADMIN, Keys::NONE, Run::Session(Call::ReplConf),
+        "Prepares SYNC"),
+    command("server", "sync", 1, N | Flags::ADMIN, Keys::NONE, Run::Session(Call::Sync),
+        "Sends all data as an RDB file"),
     command("server", "monitor", 1, N | Flags::ADMIN, Keys::NONE, Run::Session(Call::Monitor),
         "Shows the commands of all clients"),
     command("server", "slowlog", -2, N, Keys::NONE, Run::Session(Call::SlowLog),

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::{Collection, InternalKey, KeyType};
+use crate::domain::{Collection, InternalKey, KeyType, Record, Timestamp};
 use crate::ports::Transaction;
 
 /// What is known of a library without running it.
@@ -85,7 +85,9 @@ impl Library {
 }
 
 impl Catalog {
-    fn new(checksum: u64, stored: Collection) -> Self {
+    pub(crate) fn of(record: &Record, now: Timestamp) -> Self {
+        let (checksum, stored) =
+            (record.checksum(now), record.collection(KeyType::Map, now).unwrap_or_default());
         let (mut libraries, mut by_function) = (BTreeMap::new(), HashMap::new());
         let decode = |value: &[u8]| serde_json::from_slice::<Library>(split_line(value)?.0).ok();
         for library in stored.elements().filter_map(|it| decode(&it.value())).map(Arc::new) {
@@ -103,6 +105,10 @@ impl Catalog {
         value.as_deref().and_then(split_line).unwrap_or_default().1.to_vec()
     }
 
+    pub(crate) fn codes(&self) -> Vec<Vec<u8>> {
+        self.libraries.values().map(|library| self.code(library)).collect()
+    }
+
     /// The length of all stored values.
     pub(crate) fn bytes(&self) -> usize {
         self.stored.elements().map(|it| it.value().len()).sum()
@@ -116,8 +122,7 @@ impl CatalogCache {
         let checksum = record.as_ref().map_or(0, |record| record.checksum(now));
         let mut cached = self.0.lock();
         if cached.checksum != checksum {
-            let stored = record.and_then(|record| record.collection(KeyType::Map, now));
-            *cached = Arc::new(Catalog::new(checksum, stored.unwrap_or_default()));
+            *cached = Arc::new(record.map(|record| Catalog::of(&record, now)).unwrap_or_default());
         }
         Arc::clone(&cached)
     }

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use futures_util::TryStreamExt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
@@ -257,6 +258,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 },
                 None => self.session.handle(&slices).await,
             };
+            self.send_download().await?;
             if let Some(tracking) = &mut self.session.tracking {
                 tracking.has_exception &=
                     self.session.queued.is_some() || command.is_some_and(|it| it.name == "client");
@@ -410,6 +412,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
         }
         self.session.reply.truncate(0);
+        Ok(())
+    }
+
+    /// Sends the file that `SYNC` has begun, if there is one.
+    async fn send_download(&mut self) -> io::Result<()> {
+        let Some(pieces) = self.session.download.pieces.take() else { return Ok(()) };
+        let mut pieces = pieces.into_inner();
+        while let Some(piece) = pieces.try_next().await? {
+            self.session.reply.append(piece);
+            self.send().await?;
+        }
         Ok(())
     }
 

@@ -16,6 +16,8 @@ use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::domain::Access;
 
+use super::sentinel::SWITCH_MASTER;
+
 /// The channel on which clients of RESP2 get invalidations.
 pub(crate) const INVALIDATIONS: &[u8] = b"__redis__:invalidate";
 
@@ -104,7 +106,9 @@ impl Delivery {
                 reply.simple(&String::from_utf8_lossy(text));
             }
             _ if !reply.is_resp3 && !is_subscribed => {}
-            Self::Message(pattern, message) if access.covers_name(message.subject()) => {
+            Self::Message(pattern, message)
+                if access.covers_name(message.subject()) || message.channel == SWITCH_MASTER =>
+            {
                 if let Some(pattern) = pattern {
                     reply.push(4);
                     reply.short_bulk("pmessage");

@@ -119,6 +119,7 @@ pub async fn serve(
     tokio::select! {
         () = accepting => {}
         () = services.shared.keep_reporting(services.api.as_ref()) => {}
+        () = services.keep_announcing() => {}
         () = &mut forwarding => {}
         () = services.shared.stats.keep_sampling(services.api.as_ref()) => {}
         never = outgoing.watch() => match never {},

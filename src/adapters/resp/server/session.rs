@@ -35,6 +35,7 @@ use super::client_stream;
 use super::clients::ClientInfo;
 use super::messages::{Delivery, Kind, Mailbox};
 use super::shared::Shared;
+use super::sync::Download;
 use super::tracking::Tracking;
 
 /// Replies are sent when they have this length, even if more commands or messages wait.
@@ -139,6 +140,7 @@ pub(crate) struct Session {
     /// The names to which it has subscribed. No set is empty.
     pub(crate) topics: BTreeMap<Kind, BTreeSet<Bytes>>,
     pub(crate) tracking: Option<Tracking>,
+    pub(crate) download: Download,
     /// Whether the reply to `EXEC` is being written. No message may get into it.
     pub(crate) is_in_exec: bool,
     /// How long the client may stop reading, unless the kernel enforces that.
@@ -173,6 +175,7 @@ impl Session {
             watched: WatchedKeys::new(),
             topics: BTreeMap::new(),
             tracking: None,
+            download: Download::default(),
             is_in_exec: false,
             write_timeout: None,
             subscribed_bytes: 0,

@@ -94,6 +94,7 @@ impl Session {
                 self.reply.ok();
                 return Ok(Flow::Close);
             }
+            SessionCall::ReplConf => self.configure_sync(a)?,
             SessionCall::Reset => self.reset(),
             SessionCall::Role => {
                 self.reply.array(3);
@@ -105,6 +106,8 @@ impl Session {
                 self.select(database(a[1])?);
                 self.reply.ok();
             }
+            SessionCall::Sentinel => self.sentinel(a).await?,
+            SessionCall::Sync => self.sync().await?,
             SessionCall::SlowLog => self.slow_log(a)?,
             SessionCall::Subscribe => {
                 self.await_messages().await;

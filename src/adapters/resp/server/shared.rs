@@ -1,22 +1,26 @@
 //! `Shared`: what all connections of a node share. The node itself uses it to run the programs of other nodes.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, BufMut, Bytes};
+use parking_lot::Mutex;
 
 use crate::adapters::clients::options::{ClientOptions, LiveOptions};
 use crate::adapters::clients::reply_budget::ReplyBudget;
 use crate::adapters::resp::commands::batch;
 use crate::adapters::resp::commands::hyperloglogs::Counts;
+use crate::adapters::resp::commands::import::{Import, Imports};
 use crate::adapters::resp::commands::watched::ReadWatchedKeys;
 use crate::adapters::resp::scripts::engine::{Scripts, sha1};
-use crate::domain::{Events, Key, split_database};
+use crate::adapters::resp::scripts::library::Catalog;
+use crate::domain::{Access, Events, Key, NodeId, Record, Timestamp, split_database};
 use crate::ports::{Invalidation, Program, Programs};
 
 use super::census::{Census, REPORT};
 use super::client_calls::CLIENT;
 use super::clients::Clients;
 use super::messages::{Delivery, Kind, Message, Subscribers};
+use super::sentinel::{ADDRESS, Address};
 use super::stats::ServerStats;
 use super::trackers::Trackers;
 
@@ -33,7 +37,12 @@ pub(crate) const SCRIPTS_FLUSHED: &[u8] = b"flushed";
 
 pub(crate) struct Shared {
     /// Tells this process from the other nodes.
-    pub(super) id: u64,
+    pub(crate) id: u64,
+    /// Unset if this node has no Redis port.
+    pub(super) address: OnceLock<Address>,
+    /// What this node has last named as the master.
+    pub(super) master: Mutex<Option<Address>>,
+    pub(crate) imports: Imports,
     pub(crate) census: Census,
     pub(crate) clients: Clients,
     pub(crate) counts: Counts,
@@ -48,6 +57,9 @@ impl Shared {
     fn new(options: &LiveOptions, id: u64) -> Self {
         Self {
             id,
+            address: OnceLock::new(),
+            master: Mutex::default(),
+            imports: Imports::default(),
             census: Census::default(),
             clients: Clients::new(id),
             counts: Counts::default(),
@@ -76,14 +88,30 @@ impl RedisPrograms {
     pub fn new(options: &LiveOptions, id: u64) -> Self {
         Self(Arc::new(Shared::new(options, id)))
     }
+
+    /// Sets the address that `SENTINEL` gives to clients for this node. Only the first call has an effect.
+    pub fn advertise(&self, node: NodeId, host: String, port: u16) {
+        self.0.address.get_or_init(|| Address { node, host, port });
+    }
 }
 
 impl Programs for RedisPrograms {
     fn decode(&self, program: &Bytes) -> Option<Arc<dyn Program>> {
+        if let Some(import) = Import::decode(&self.0, program) {
+            return Some(Arc::new(import));
+        }
         match ReadWatchedKeys::decode(program) {
             Some(watch) => Some(Arc::new(watch)),
             None => Some(Arc::new(batch::decode(&self.0, program)?)),
         }
+    }
+
+    fn import(&self, steps: &Bytes, access: Access) -> Option<Arc<dyn Program>> {
+        Some(Arc::new(Import::new(&self.0, access, steps)?))
+    }
+
+    fn libraries(&self, record: &Record, now: Timestamp) -> Vec<Vec<u8>> {
+        Catalog::of(record, now).codes()
     }
 
     fn deliver(&self, message: &Bytes) {
@@ -133,6 +161,9 @@ impl Programs for RedisPrograms {
             [kind, arguments @ ..] if kind == CLIENT => {
                 let arguments: Vec<&[u8]> = arguments.iter().map(|it| &**it).collect();
                 self.0.clients.select(&arguments, None).unwrap_or_default().into()
+            }
+            [kind] if kind == ADDRESS => {
+                self.0.address.get().map(Address::encode).unwrap_or_default()
             }
             [kind, id, user] if kind == FIND && client(id).is_some_and(|it| it.is_user(user)) => {
                 id.clone()

@@ -67,8 +67,6 @@ pub(crate) struct MembersAnswer {
     pub(crate) members: Vec<MemberAnswer>,
     #[serde(deserialize_with = "owned")]
     pub(crate) next: Option<JsonBytes<'static>>,
-    #[serde(default)]
-    pub(crate) expires: Option<String>,
     pub(crate) message: String,
 }
 

@@ -8,9 +8,7 @@ mod output;
 mod question;
 mod run;
 
-pub(crate) use answers::{
-    AnswerStatus, DataAnswer, ErrorAnswer, KeysAnswer, MemberAnswer, MembersAnswer, parse_response,
-};
+pub(crate) use answers::{ErrorAnswer, parse_response};
 pub(crate) use output::escape_json_control_chars;
 pub(crate) use question::Question;
 pub(crate) use run::ask;

@@ -1,13 +1,19 @@
-//! `lally import` and `lally export`: data as lines of JSON, into a cluster and out of it.
+//! `lally import` and `lally export`: data into a cluster and out of it.
 //!
-//! ```json
-//! {"key":"greeting","value":"hello"}
-//! {"key":"logo","value":{"base64":"iVBORw0K"},"expires":"2026-12-18T15:01:00.000000000Z"}
-//! ```
+//! An import reads `lines` of JSON, `files` of Redis, or a running Redis (`source`), which it can `check`, `copy` and `follow`.
+//! It runs on a thread of its own, and writes to a `target`.
 
-mod batch;
+mod check;
+mod copy;
+mod effects;
 mod export;
+mod files;
+mod follow;
 mod import;
+mod lines;
+mod session;
+mod source;
+mod target;
 
 pub(crate) use export::{ExportArgs, export};
 pub(crate) use import::{ImportArgs, import};

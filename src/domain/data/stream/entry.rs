@@ -19,13 +19,18 @@ pub struct StreamEntry<'a> {
 
 impl<'a> StreamEntry<'a> {
     /// The value of an entry. `fields` has a name, its value, the next name, and so on.
-    pub fn value(id: StreamId, run: u64, previous: StreamId, fields: &[&[u8]]) -> Value {
-        let mut out = Vec::with_capacity(32 + fields.iter().map(|it| it.len() + 2).sum::<usize>());
+    pub fn value(
+        id: StreamId,
+        run: u64,
+        previous: StreamId,
+        fields: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Value {
+        let mut out = Vec::with_capacity(256);
         id.write(&mut out);
         out.extend_from_slice(&run.to_le_bytes());
         StreamId(id.0.wrapping_sub(previous.0), previous.1).write(&mut out);
         for field in fields {
-            varint::push_bytes(&mut out, field);
+            varint::push_bytes(&mut out, field.as_ref());
         }
         Value::build(ValueKind::StreamEntry as u8, &out, None)
     }

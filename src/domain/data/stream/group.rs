@@ -274,11 +274,16 @@ impl<'a> Group<'a> {
         let before = self.consumer(name);
         let active = if got_any { Some(seen) } else { before.and_then(|it| it.active) };
         if before != Some(Consumer { seen, active }) {
-            let times = [seen].into_iter().chain(active);
-            let value = state(|out| times.for_each(|time| varint::push_signed(out, time)));
-            changes.push((self.member(CONSUMERS, name), value));
+            self.set_consumer(name, Consumer { seen, active }, changes);
         }
         before.is_none()
+    }
+
+    /// Creates or replaces a consumer.
+    pub fn set_consumer(&self, name: &[u8], consumer: Consumer, changes: &mut Changes) {
+        let times = [consumer.seen].into_iter().chain(consumer.active);
+        let value = state(|out| times.for_each(|time| varint::push_signed(out, time)));
+        changes.push((self.member(CONSUMERS, name), value));
     }
 
     /// Removes a consumer, and acknowledges its pending entries.

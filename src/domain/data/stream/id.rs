@@ -54,13 +54,18 @@ impl StreamId {
     }
 
     /// The bytes are in the order of the ids.
-    pub(super) fn to_bytes(self) -> [u8; 16] {
+    pub fn to_bytes(self) -> [u8; 16] {
         self.number().to_be_bytes()
+    }
+
+    /// The reverse of [`to_bytes`](Self::to_bytes).
+    pub const fn from_bytes(bytes: [u8; 16]) -> Self {
+        Self::of_number(u128::from_be_bytes(bytes))
     }
 
     /// The id at the end of a name.
     pub(super) fn at_end_of(name: &[u8]) -> Self {
-        Self::of_number(name.last_chunk().copied().map_or(0, u128::from_be_bytes))
+        Self::from_bytes(name.last_chunk().copied().unwrap_or_default())
     }
 
     pub(super) fn write(self, out: &mut Vec<u8>) {

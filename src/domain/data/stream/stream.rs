@@ -242,6 +242,17 @@ impl Stream {
         Ok(id)
     }
 
+    /// The member for an entry from elsewhere. It is the same on every node, so a repeated import adds nothing twice. `copy` tells
+    /// entries with the same id apart. Its run has no member, like one that is over.
+    pub fn restored_entry(
+        id: StreamId,
+        copy: u64,
+        previous: StreamId,
+        fields: impl Iterator<Item = impl AsRef<[u8]>>,
+    ) -> (Vec<u8>, Value) {
+        (names::of_entry(id, NodeId::new(copy)), StreamEntry::value(id, 0, previous, fields))
+    }
+
     /// Every member of the cluster has all entries of such a run, so groups find them by their ids alone.
     fn drop_old_runs(&self, horizon: Timestamp, changes: &mut Changes) {
         let is_old = |run: &&Run| {
@@ -319,7 +330,7 @@ impl Stream {
         }
         changes.push(head.to_head());
         if totals.max_deleted != before.max_deleted {
-            changes.push((MAX_DELETED.to_vec(), state(|out| totals.max_deleted.write(out))));
+            changes.push(totals.to_max_deleted());
         }
         Ok(())
     }
@@ -371,6 +382,16 @@ impl Totals {
             Some(first) => (max_deleted < first && id <= first)
                 .then(|| added.saturating_sub(length - i64::from(id == first))),
         }
+    }
+
+    /// Writes the totals of a stream that has only [restored entries](Stream::restored_entry).
+    pub fn restore(self, changes: &mut Changes) {
+        changes.push(self.to_head());
+        changes.extend((self.max_deleted > StreamId::ZERO).then(|| self.to_max_deleted()));
+    }
+
+    fn to_max_deleted(self) -> (Vec<u8>, Option<Value>) {
+        (MAX_DELETED.to_vec(), state(|out| self.max_deleted.write(out)))
     }
 
     fn with(self, run: &Run) -> Self {

@@ -1,0 +1,228 @@
+//! `Import`: one request of `lally import`, as a [`Program`]. A key or a command that is refused does not keep the others out.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::adapters::resp::protocol::reply::{CommandError, Reply};
+use crate::adapters::resp::server::shared::Shared;
+use crate::adapters::transfer::step::{Header, Outcome, Step};
+use crate::domain::{Access, DATABASES, Key, KeyType, Timestamp};
+use crate::ports::{Program, Transaction};
+
+use super::batch::{decode_access, encode_access};
+use super::command::{Command, Flags};
+use super::context::{Context, Done, is};
+use super::events::Class;
+use super::permissions::KEY_NOT_COVERED;
+use super::restore::{INVALID_STEP, KeyWriter};
+
+/// The first byte for other nodes.
+const FORM: u8 = 3;
+
+/// The most steps in a request.
+const MAX_STEPS: usize = 100_000;
+
+/// Of so many imports, a node knows the last request.
+const KNOWN_IMPORTS: usize = 64;
+
+pub(crate) struct Import {
+    server: Arc<Shared>,
+    access: Access,
+    header: Header,
+    steps: Bytes,
+}
+
+/// What a home node keeps for imports.
+#[derive(Default)]
+pub(crate) struct Imports {
+    last_requests: Mutex<VecDeque<Header>>,
+    /// How many batches of Redis clients have written. An import that sees this rise does not empty the cluster.
+    pub(super) client_writes: AtomicU64,
+}
+
+impl Imports {
+    /// Whether a later request of this import has run. The importer has then given up on this one.
+    fn is_late(&self, request: Header) -> bool {
+        let mut known = self.last_requests.lock();
+        let is_late =
+            known.iter().any(|it| it.import == request.import && it.number > request.number);
+        if !is_late {
+            known.retain(|it| it.import != request.import);
+            known.push_front(request);
+            known.truncate(KNOWN_IMPORTS);
+        }
+        is_late
+    }
+}
+
+impl Import {
+    /// `None` if the body is invalid.
+    pub(crate) fn new(server: &Arc<Shared>, access: Access, body: &Bytes) -> Option<Self> {
+        let mut rest = &body[..];
+        let (header, steps, mut left) =
+            (Header::decode(&mut rest)?, body.slice_ref(rest), 0..MAX_STEPS);
+        while !rest.is_empty() {
+            left.next().and(Step::decode(&mut rest))?;
+        }
+        Some(Self { server: Arc::clone(server), access, header, steps })
+    }
+
+    pub(crate) fn decode(server: &Arc<Shared>, program: &Bytes) -> Option<Self> {
+        let mut rest = program.strip_prefix(&[FORM])?;
+        Self::new(server, decode_access(&mut rest)?, &program.slice_ref(rest))
+    }
+
+    fn run_steps(&self, c: &mut Context<'_>, outcome: &mut Outcome) {
+        let mut rest = &self.steps[..];
+        let mut steps = std::iter::from_fn(|| Step::decode(&mut rest)).peekable();
+        for number in 0..MAX_STEPS {
+            let Some(first) = steps.next() else { break };
+            let mut own = std::iter::from_fn(|| {
+                steps.next_if(|it| !matches!(it, Step::Key(_) | Step::Command(..)))
+            });
+            c.data.begin();
+            let result = match first {
+                Step::Key(name) => write_key(c, name, &mut own),
+                Step::Command(db @ 0..DATABASES, arguments) => {
+                    c.db = db;
+                    run_command(c, &arguments, self.header.since)
+                        .map(|is_doubtful| outcome.doubtful.extend(is_doubtful.then_some(number)))
+                }
+                _ => Err(INVALID_STEP),
+            };
+            let result = c.data.check_writes().map_err(CommandError::from).and(result);
+            c.data.end(result.is_ok());
+            own.for_each(drop);
+            outcome.refused.extend(result.err().map(|error| (number, format!("{:.200}", error.0))));
+        }
+    }
+}
+
+impl Program for Import {
+    fn run(&self, data: &mut dyn Transaction) -> Vec<u8> {
+        let Shared { imports, reply_budget, id, .. } = &*self.server;
+        let client_writes = (*id, imports.client_writes.load(Ordering::Relaxed));
+        let mut outcome =
+            Outcome { status: "partial".to_owned(), client_writes, ..Outcome::default() };
+        if !imports.is_late(self.header) {
+            "success".clone_into(&mut outcome.status);
+            self.run_steps(
+                &mut Context::new(
+                    data,
+                    Reply::new(reply_budget, false),
+                    &self.access,
+                    &self.server,
+                ),
+                &mut outcome,
+            );
+        }
+        serde_json::to_vec(&outcome).unwrap_or_default()
+    }
+
+    fn writes(&self) -> bool {
+        true
+    }
+
+    fn bytes(&self) -> usize {
+        self.steps.len()
+    }
+
+    /// It has too many keys to lock each.
+    fn is_slow(&self) -> bool {
+        true
+    }
+
+    fn encode(&self) -> Bytes {
+        let mut out = vec![FORM];
+        encode_access(&self.access, &mut out);
+        self.header.encode(&mut out);
+        out.extend_from_slice(&self.steps);
+        out.into()
+    }
+}
+
+fn write_key<'a>(
+    c: &mut Context<'_>,
+    name: &[u8],
+    mut steps: impl Iterator<Item = Step<'a>>,
+) -> Done {
+    if !c.access.covers(name) {
+        return Err(KEY_NOT_COVERED);
+    }
+    let mut writer = KeyWriter::new(Key::new(name)?);
+    steps.try_for_each(|step| writer.apply(c.data, &step))?;
+    c.notify(Class::Generic, "restore", &writer.key);
+    Ok(())
+}
+
+/// Runs a command that Redis has run at `since` or later. Returns whether it may have found a key or a field there that has
+/// expired here.
+fn run_command(c: &mut Context<'_>, a: &[&[u8]], since: Timestamp) -> Result<bool, CommandError> {
+    let is_effect =
+        |it: &&Command| it.has(Flags::WRITES) && (it.group != "scripting" || it.name == "function");
+    let command = Command::find(a[0])
+        .filter(is_effect)
+        .ok_or(CommandError::new("ERR Lally cannot repeat this command"))?;
+    let keys =
+        command.keys.of(a).into_iter().map(|name| c.key(name)).collect::<Result<Vec<_>, _>>()?;
+    let (now, may_have_forgotten) = (c.data.now(), c.data.horizon() >= since);
+    let has_expired = |key: &Key| {
+        let Some(record) = c.data.record(key) else { return may_have_forgotten };
+        match record.key_type(now) {
+            None => {
+                may_have_forgotten
+                    || record.life().until() >= Some(since)
+                    || record.has_field_lifetimes()
+            }
+            Some(KeyType::Map) if command.group == "hash" => {
+                let is_gone = |field: &&[u8]| {
+                    record.has_field_lifetime(field) && record.found(Some(field), now).is_none()
+                };
+                (may_have_forgotten && !command.name.ends_with("set")) || a.iter().any(is_gone)
+            }
+            Some(KeyType::Map) => {
+                command.has(Flags::READS_FIRST)
+                    && (may_have_forgotten || record.has_field_lifetimes())
+            }
+            Some(_) => false,
+        }
+    };
+    let is_doubtful = match command.name {
+        "del" | "unlink" | "hdel" | "mset" => false,
+        "set" if !a.iter().any(|it| is(it, "XX") || is(it, "KEEPTTL") || is(it, "IFEQ")) => false,
+        // It reads keys that it does not name.
+        "sort" => true,
+        _ => keys.iter().any(has_expired),
+    };
+    c.reply.truncate(0);
+    c.execute(command, a)?;
+    // An expiry time that has passed removes without a trace.
+    let has_removed = match command.name {
+        "set" | "restore" | "pexpireat" | "expireat" => {
+            keys.iter().any(|key| c.data.key_type(key).is_none())
+        }
+        "hpexpireat" => memchr::memmem::find(&c.reply.bytes, b":2\r").is_some(),
+        _ => false,
+    };
+    Ok(is_doubtful || has_removed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_may_be_repeated_until_the_next_one_of_its_import_has_run() {
+        let imports = Imports::default();
+        let is_late =
+            |(import, number)| imports.is_late(Header { import, number, since: Timestamp::ZERO });
+        assert_eq!(
+            [(1, 1), (1, 1), (1, 2), (2, 1), (1, 1), (1, 1)].map(is_late),
+            [false, false, false, false, true, true]
+        );
+    }
+}

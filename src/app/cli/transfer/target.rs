@@ -1,0 +1,502 @@
+//! `Target`: the cluster that an import writes to.
+//!
+//! Steps on keys go in batches, one at a time, while the next one is filled. A batch is repeated until it succeeds. Commands are
+//! sent at most once.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, mpsc};
+use tokio::task::JoinHandle;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::adapters::clock::SystemClock;
+use crate::adapters::resp::scripts::library::Library;
+use crate::adapters::transfer::rdb::input::ReadError;
+use crate::adapters::transfer::rdb::reader::{FileKey, Payload, Sink};
+use crate::adapters::transfer::redis_files::Effect;
+use crate::adapters::transfer::step::{Header, Outcome, Step};
+use crate::app::daemon::errors::RunError;
+use crate::domain::{
+    DATABASES, MAX_KEY_BYTES, MAX_VALUE_BYTES, Timestamp, database_prefix, split_database,
+};
+use crate::ports::Clock;
+
+use super::session::{PATIENCE, PAUSE, PROGRESS_INTERVAL, Session};
+
+/// A batch is full with so many steps or bytes. Other writes wait for it, about 10 ms.
+pub(super) const BATCH: (usize, usize) = (4_096, 1 << 20);
+
+/// So many keys that were left out are known, and not listed twice.
+const MAX_REMEMBERED: usize = 1_000_000;
+
+/// Why an import has stopped.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// The source cannot be read. For a server, another attempt may help.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error("{0}")]
+    Connection(String),
+    #[error(transparent)]
+    Final(#[from] RunError),
+}
+
+pub(super) type Done<T = ()> = Result<T, Failure>;
+
+/// Why a command may not have done what it did in Redis.
+pub(super) enum Trouble {
+    Refused(String),
+    /// See [`Outcome::doubtful`].
+    Expiry,
+    /// It may or may not have run.
+    NoAnswer,
+}
+
+struct Batch {
+    /// Begins with room for the header.
+    body: Vec<u8>,
+    steps: usize,
+    /// For each key: its line, and whether other batches have a part of it.
+    keys: Vec<(u64, bool)>,
+}
+
+/// A batch on its way.
+struct Sent(Bytes, Vec<(u64, bool)>, JoinHandle<Result<Option<Outcome>, RunError>>);
+
+pub(super) struct Target {
+    session: Arc<Mutex<Session>>,
+    runtime: Handle,
+    output: mpsc::Sender<String>,
+    header: Header,
+    batch: Batch,
+    sent: Option<Sent>,
+    /// The key that steps belong to.
+    key: Vec<u8>,
+    /// The name of a file of lines, and the present line. With it, a key that is refused ends the import.
+    pub(super) line: Option<(String, u64)>,
+    /// Keys of which a part was refused. The other parts have to go.
+    broken: BTreeSet<Vec<u8>>,
+    left_out: HashSet<u64>,
+    libraries: BTreeSet<String>,
+    client_writes: Option<(u64, u64)>,
+    /// Whether Redis clients have written to the cluster since the import began.
+    pub(super) is_in_use: bool,
+    pub(super) keys: u64,
+    expired: u64,
+    pub(super) began: Instant,
+    shown: Instant,
+}
+
+impl Failure {
+    pub(super) fn stop(message: impl Into<String>) -> Self {
+        RunError::Command(message.into()).into()
+    }
+
+    /// The error for a server with this name.
+    pub(super) fn about(self, server: &str) -> RunError {
+        match self {
+            Self::Final(error) => error,
+            Self::Read(error @ ReadError::Invalid(..)) => {
+                RunError::Command(format!("{server}: {error}"))
+            }
+            other => RunError::Unreachable(format!(
+                "{server}: {other}; check the address, and whether it needs TLS (rediss://)"
+            )),
+        }
+    }
+}
+
+impl Default for Batch {
+    fn default() -> Self {
+        Self { body: vec![0; size_of::<Header>()], steps: 0, keys: Vec::new() }
+    }
+}
+
+pub(super) fn now() -> Timestamp {
+    SystemClock.now()
+}
+
+/// The key for a name in a database of Redis, or why there is none.
+pub(super) fn stored_key(db: u64, name: &[u8]) -> Result<Vec<u8>, &'static str> {
+    let db = u32::try_from(db)
+        .ok()
+        .filter(|db| *db < DATABASES)
+        .ok_or("Lally has only the databases 0 to 15")?;
+    let key = [&database_prefix(db), name].concat();
+    match split_database(&key) {
+        _ if name.len() > MAX_KEY_BYTES => Err("its name has more than 64 KiB"),
+        (found, _) if found != db => Err("its name is reserved"),
+        _ => Ok(key),
+    }
+}
+
+pub(super) fn shown_key(db: u64, name: &[u8]) -> String {
+    format!("key \"{}\" in database {db}", name.get(..1_024).unwrap_or(name).escape_ascii())
+}
+
+impl Target {
+    pub(super) fn new(session: Session, output: mpsc::Sender<String>) -> Self {
+        Self {
+            session: Arc::new(session.into()),
+            runtime: Handle::current(),
+            output,
+            header: Header { import: rand::random(), number: 0, since: Timestamp::ZERO },
+            batch: Batch::default(),
+            sent: None,
+            key: Vec::new(),
+            line: None,
+            broken: BTreeSet::new(),
+            left_out: HashSet::new(),
+            libraries: BTreeSet::new(),
+            client_writes: None,
+            is_in_use: false,
+            keys: 0,
+            expired: 0,
+            began: Instant::now(),
+            shown: Instant::now(),
+        }
+    }
+
+    /// Prints a line to standard output.
+    pub(super) fn say(&self, line: impl Into<String>) {
+        self.output.blocking_send(line.into()).ok();
+    }
+
+    /// Prints a line to standard error, if the last one is old enough.
+    pub(super) fn show_progress(&mut self, line: impl FnOnce(&Self) -> String) {
+        if self.shown.elapsed() >= PROGRESS_INTERVAL {
+            self.shown = Instant::now();
+            writeln!(io::stderr(), "{}", line(self)).ok();
+        }
+    }
+
+    /// Lists something that the cluster does not get. Returns whether it was not listed before.
+    pub(super) fn leave_out(&mut self, what: &str, reason: impl Display) -> bool {
+        let is_new =
+            self.left_out.len() >= MAX_REMEMBERED || self.left_out.insert(xxh3_64(what.as_bytes()));
+        if is_new {
+            self.say(format!("left out: {what}: {reason}"));
+        }
+        is_new
+    }
+
+    pub(super) fn check_complete(&self) -> Result<(), RunError> {
+        let incomplete = || {
+            RunError::Incomplete("the import is incomplete; the lines that begin with \"left out\" say what is missing".into())
+        };
+        self.left_out.is_empty().then_some(()).ok_or_else(incomplete)
+    }
+
+    /// Sends the rest, and says how many keys there were.
+    pub(super) fn finish(&mut self) -> Done {
+        self.drain()?;
+        let (keys, expired) = (std::mem::take(&mut self.keys), std::mem::take(&mut self.expired));
+        self.say(format!("{keys} keys imported in {:.1} s", self.began.elapsed().as_secs_f64()));
+        if expired > 0 {
+            self.say(format!("{expired} keys skipped: they have expired"));
+        }
+        Ok(())
+    }
+
+    /// Whether a key has expired. If so, it counts as skipped.
+    pub(super) fn skips(&mut self, key: &FileKey) -> bool {
+        let has_expired = key.expires.is_some_and(|until| until <= now());
+        self.expired += u64::from(has_expired);
+        has_expired
+    }
+
+    /// Imports a key. `read` makes its steps, and returns the reason if Lally cannot hold it.
+    pub(super) fn import_key(
+        &mut self,
+        key: &FileKey,
+        read: impl FnOnce(Sink<'_, Failure>) -> Done<Option<String>>,
+    ) -> Done {
+        let mut has_steps = false;
+        let refusal = match stored_key(key.db, &key.name) {
+            Err(reason) => Some(reason.to_owned()),
+            Ok(stored) => read(&mut |step| {
+                if !std::mem::replace(&mut has_steps, true) {
+                    self.begin_key(&stored)?;
+                }
+                self.push(&step)
+            })?,
+        };
+        let Some(reason) = refusal else {
+            self.keys += 1;
+            return Ok(());
+        };
+        self.leave_out(&shown_key(key.db, &key.name), reason);
+        if has_steps { self.push(&Step::Clear) } else { Ok(()) }
+    }
+
+    /// One step for a key, if there can be such a key.
+    pub(super) fn change_key(&mut self, db: u64, name: &[u8], step: &Step<'_>) -> Done {
+        stored_key(db, name)
+            .map_or(Ok(()), |key| self.begin_key(&key).and_then(|()| self.push(step)))
+    }
+
+    pub(super) fn begin_key(&mut self, key: &[u8]) -> Done {
+        // Well before it is full, so that only large keys are split.
+        if 2 * self.batch.steps >= BATCH.0 || 2 * self.batch.body.len() >= BATCH.1 {
+            self.send()?;
+        }
+        key.clone_into(&mut self.key);
+        self.name_key(false);
+        Ok(())
+    }
+
+    fn name_key(&mut self, is_split: bool) {
+        Step::Key(&self.key).encode(&mut self.batch.body);
+        self.batch.keys.push((self.line.as_ref().map_or(0, |it| it.1), is_split));
+    }
+
+    pub(super) fn push(&mut self, step: &Step<'_>) -> Done {
+        if self.batch.keys.is_empty() {
+            self.name_key(true);
+        }
+        step.encode(&mut self.batch.body);
+        self.batch.steps += 1;
+        // In the log, each member repeats its key.
+        if self.batch.steps >= BATCH.0
+            || self.batch.body.len() + self.batch.steps * self.key.len() >= 2 * BATCH.1
+        {
+            self.batch.keys.last_mut().into_iter().for_each(|(_, is_split)| *is_split = true);
+            self.send()?;
+        }
+        Ok(())
+    }
+
+    /// Sends the steps so far, once those before them have arrived.
+    pub(super) fn send(&mut self) -> Done {
+        self.await_sent()?;
+        let batch = std::mem::take(&mut self.batch);
+        let is_large = batch.body.len() > 8 * BATCH.1;
+        if batch.steps > 0 {
+            self.sent = Some(self.start(batch, true));
+        }
+        if is_large { self.await_sent() } else { Ok(()) }
+    }
+
+    /// Waits until all steps have arrived. No key may be half done.
+    pub(super) fn drain(&mut self) -> Done {
+        self.send()?;
+        self.await_sent()?;
+        for key in std::mem::take(&mut self.broken) {
+            self.begin_key(&key).and_then(|()| self.push(&Step::Clear))?;
+        }
+        self.send()?;
+        self.await_sent()
+    }
+
+    fn start(&mut self, mut batch: Batch, may_repeat: bool) -> Sent {
+        self.header.number += 1;
+        let (mut header, session) = (Vec::new(), Arc::clone(&self.session));
+        self.header.encode(&mut header);
+        batch.body.splice(..header.len(), header);
+        let (body, began) = (Bytes::from(batch.body), Instant::now());
+        Sent(
+            body.clone(),
+            batch.keys,
+            self.runtime.spawn(async move {
+                let mut session = session.lock().await;
+                while began.elapsed() < PATIENCE {
+                    let outcome = session
+                        .ask::<Outcome>("/import", &body, may_repeat)
+                        .await?
+                        .filter(|it| it.status == "success");
+                    if outcome.is_some() || !may_repeat {
+                        return Ok(outcome);
+                    }
+                    session.pass_on();
+                    tokio::time::sleep(PAUSE).await;
+                }
+                Err(RunError::QuorumMissed(
+                    "fewer nodes than required have taken the data; see 'lally cluster'".into(),
+                ))
+            }),
+        )
+    }
+
+    fn await_outcome(&mut self, sent: &mut Sent) -> Done<Option<Outcome>> {
+        let outcome = self
+            .runtime
+            .block_on(&mut sent.2)
+            .map_err(|error| Failure::stop(error.to_string()))??;
+        let Some(Outcome { client_writes: (process, writes), refused, .. }) = &outcome else {
+            return Ok(None);
+        };
+        self.is_in_use |= self
+            .client_writes
+            .replace((*process, *writes))
+            .is_some_and(|before| before.0 == *process && before.1 < *writes);
+        if refused.iter().any(|(_, error)| error.starts_with("OOM")) {
+            return Err(Failure::stop(
+                "the memory of the cluster is full; raise max_memory, and import again",
+            ));
+        }
+        Ok(outcome)
+    }
+
+    fn await_sent(&mut self) -> Done {
+        let Some(mut sent) = self.sent.take() else { return Ok(()) };
+        let refused = self.await_outcome(&mut sent)?.unwrap_or_default().refused;
+        let mut rest = sent.0.get(size_of::<Header>()..).unwrap_or_default();
+        let keys = std::iter::from_fn(|| Step::decode(&mut rest))
+            .filter_map(|it| if let Step::Key(key) = it { Some(key) } else { None });
+        let mut keys = keys.zip(sent.1).enumerate();
+        for (number, error) in refused {
+            let Some((_, (key, (line, is_split)))) = keys.find(|it| it.0 == number) else { break };
+            if let Some((file, _)) = &self.line {
+                return Err(super::lines::wrong_line(file, line, &error));
+            }
+            let (db, name) = split_database(key);
+            let is_new = self.leave_out(&shown_key(db.into(), name), error);
+            self.keys = self.keys.saturating_sub(is_new.into());
+            self.broken.extend(is_split.then(|| key.to_vec()));
+        }
+        Ok(())
+    }
+
+    /// Runs commands that Redis has run at `since` or later. Returns those in trouble, by their indexes.
+    pub(super) fn run(
+        &mut self,
+        effects: &[Effect],
+        since: Timestamp,
+    ) -> Done<BTreeMap<usize, Trouble>> {
+        self.drain()?;
+        self.header.since = since;
+        let (mut troubles, mut left) = (BTreeMap::new(), effects.iter().enumerate().peekable());
+        while left.peek().is_some() {
+            let (mut batch, mut indexes) = (Batch::default(), Vec::new());
+            // Only a very large transaction is split.
+            while let Some((index, effect)) =
+                left.next_if(|_| indexes.len() < 4 * BATCH.0 && batch.body.len() < 16 * BATCH.1)
+            {
+                match u32::try_from(effect.db) {
+                    Ok(db @ 0..DATABASES) if effect.bytes() <= 2 * MAX_VALUE_BYTES => {
+                        Step::Command(db, effect.slices()).encode(&mut batch.body);
+                        indexes.push(index);
+                    }
+                    _ => {
+                        _ = troubles.insert(
+                            index,
+                            Trouble::Refused(
+                                "it is too long, or its database is above 15".to_owned(),
+                            ),
+                        );
+                    }
+                }
+            }
+            let mut sent = self.start(batch, false);
+            let Some(Outcome { doubtful, refused, .. }) = self.await_outcome(&mut sent)? else {
+                troubles.extend(indexes.into_iter().map(|index| (index, Trouble::NoAnswer)));
+                continue;
+            };
+            let refused =
+                refused.into_iter().map(|(number, error)| (number, Trouble::Refused(error)));
+            let all = doubtful.into_iter().map(|number| (number, Trouble::Expiry)).chain(refused);
+            troubles
+                .extend(all.filter_map(|(number, trouble)| Some((*indexes.get(number)?, trouble))));
+        }
+        Ok(troubles)
+    }
+
+    /// Runs a command that can be repeated, or none. Returns its error.
+    pub(super) fn ensure(&mut self, command: Option<Step<'_>>) -> Done<Option<String>> {
+        self.drain()?;
+        let mut batch = Batch::default();
+        if let Some(command) = command {
+            command.encode(&mut batch.body);
+        }
+        let mut sent = self.start(batch, true);
+        Ok(self
+            .await_outcome(&mut sent)?
+            .and_then(|mut it| it.refused.pop())
+            .map(|(_, error)| error))
+    }
+
+    /// Removes all keys of a database or of all, unless clients have begun to use the cluster.
+    pub(super) fn flush(&mut self, db: Option<u32>) -> Done {
+        self.ensure(None)?;
+        if self.is_in_use {
+            return Err(Failure::stop(
+                "stopped: to go on, the cluster would have to be emptied, but Redis clients have written to it",
+            ));
+        }
+        let error = self.ensure(Some(Step::Command(
+            db.unwrap_or(0),
+            vec![db.map_or(b"flushall", |_| b"flushdb")],
+        )))?;
+        error.map_or(Ok(()), |error| {
+            Err(Failure::stop(format!("cannot empty the cluster: {error}")))
+        })
+    }
+
+    pub(super) fn has_keys(&self) -> Done<bool> {
+        let mut cursor = Value::from("0");
+        while !cursor.is_null() {
+            let body = serde_json::json!({ "limit": 1, "cursor": cursor }).to_string().into();
+            let page = self.runtime.block_on(async {
+                self.session.lock().await.ask::<Value>("/keys", &body, true).await
+            })?;
+            let page =
+                page.ok_or_else(|| Failure::stop("the response of the node broke off; try again"))?;
+            if page.pointer("/keys/0").is_some() {
+                return Ok(true);
+            }
+            cursor = page.get("next").cloned().unwrap_or_default();
+        }
+        Ok(false)
+    }
+
+    pub(super) fn load_library(&mut self, code: &[u8]) -> Done {
+        let name = Library::name_in(code).unwrap_or_default();
+        match self.ensure(Some(Step::Command(0, vec![b"function", b"load", b"replace", code])))? {
+            Some(error) => self.leave_out(&format!("library \"{name}\""), error),
+            None => self.libraries.insert(name),
+        };
+        Ok(())
+    }
+
+    /// Loads what `FUNCTION DUMP` has returned.
+    pub(super) fn load_libraries(&mut self, payload: &[u8]) -> Done {
+        let mut payload = Payload::open(payload, u64::MAX)?;
+        while let Some(code) = payload.library()? {
+            self.load_library(&code)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the library with this name, or all. Those that this import has not loaded stay.
+    pub(super) fn remove_libraries(&mut self, only: Option<&[u8]>) -> Done {
+        for name in
+            self.libraries.clone().iter().filter(|name| only.is_none_or(|it| it == name.as_bytes()))
+        {
+            // After a repetition, it is not found.
+            self.ensure(Some(Step::Command(0, vec![b"function", b"delete", name.as_bytes()])))?;
+            self.libraries.remove(name);
+        }
+        Ok(())
+    }
+
+    /// Does what a command `FUNCTION` has done in Redis.
+    pub(super) fn change_libraries(&mut self, effect: &Effect) -> Done {
+        let is = |word: &[u8], wanted: &str| word.eq_ignore_ascii_case(wanted.as_bytes());
+        match effect.slices()[..] {
+            [_, word, .., code] if is(word, "load") => self.load_library(code),
+            [_, word, name] if is(word, "delete") => self.remove_libraries(Some(name)),
+            [_, _, payload, policy] if is(policy, "flush") => {
+                self.remove_libraries(None).and_then(|()| self.load_libraries(payload))
+            }
+            [_, word, payload, ..] if is(word, "restore") => self.load_libraries(payload),
+            _ => self.remove_libraries(None),
+        }
+    }
+}
