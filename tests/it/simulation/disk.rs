@@ -5,7 +5,7 @@
 //! system has it: a crash of the process loses nothing, a power cut what came in the last two seconds,
 //! from any place on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -36,6 +36,8 @@ struct Contents {
     records: Vec<LogRecord>,
     /// When each of them was appended.
     appended: Vec<Duration>,
+    /// The places of those that continue an append.
+    continuing: BTreeSet<i64>,
     /// How many of them are synced.
     synced: usize,
     /// How many places records have moved towards the beginning when the log was compacted.
@@ -73,8 +75,12 @@ impl Contents {
         after
     }
 
-    /// Only this many records are left.
-    fn cut(&mut self, left: usize) {
+    /// At most this many records are left. As the port demands, an append stays as a whole or not at all.
+    fn cut(&mut self, mut left: usize) {
+        while left > 0 && self.continuing.contains(&self.place(left)) {
+            left -= 1;
+        }
+        self.continuing.split_off(&self.place(left));
         self.records.truncate(left);
         self.appended.truncate(left);
         self.synced = left;
@@ -276,6 +282,8 @@ impl OpLog for OpenDisk {
             contents.records.extend_from_slice(records);
             let end = contents.records.len();
             contents.appended.resize(end, self.world.now());
+            let places = contents.place(end - records.len())..contents.place(end);
+            contents.continuing.extend(places.skip(1));
             if !self.world.always_syncs {
                 contents.synced = contents.records.len();
             }
