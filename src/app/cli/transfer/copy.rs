@@ -28,8 +28,11 @@ pub(super) fn copy_once(server: &Server, target: &mut Target, by_scan: bool) -> 
         return copy_by_scan(server, target);
     }
     let mut link = server.connect()?;
-    // Then Redis does not keep its writes for this connection.
-    link.call("REPLCONF rdb-only 1")?;
+    // Then Redis does not keep its writes for this connection. But with TLS, the end of such a snapshot from Redis 8.8
+    // cannot be decrypted.
+    if server.tls.is_none() {
+        link.call("REPLCONF rdb-only 1")?;
+    }
     if let Start::Refused(error) = start(&mut link, target, None)? {
         return copy_instead(server, target, &error);
     }
