@@ -51,6 +51,7 @@ const WITHOUT_EFFECT: &[&str] = &[
     "stream-node-max-bytes",
     "maxmemory-samples",
     "lazyfree-lazy-eviction",
+    "sanitize-dump-payload",
 ];
 
 impl Session {
