@@ -131,6 +131,10 @@ fn the_calls_of_the_reference_succeed_on_one_node() {
             if line.contains("--output") {
                 saves_a_backup(line, &node);
                 called += 1;
+            } else if line.contains("/export") {
+                node.client().add("user:9", "Ada").succeeded();
+                let printed = run(line, &[("localhost:3000", &node)]);
+                assert!(printed.contains(r#"{"key":"user:9","value":"Ada"}"#), "{printed}");
             // One node cannot meet a larger quorum.
             } else if !line.contains("quorum") {
                 succeeds(line, &[("localhost:3000", &node)]);

@@ -321,7 +321,7 @@ fn subscriptions_and_watched_keys_of_all_clients_share_a_limit() {
 
 #[test]
 fn a_short_command_does_not_multiply_a_long_name_or_a_sparse_bitmap() {
-    let node = Setup::new().args(REDIS).start_ready();
+    let node = Setup::new().args(REDIS).args(["--max-reply-memory", "128MiB"]).start_ready();
     let mut client = Redis::connect(address(&node));
     client.call("XGROUP CREATE s g 0 MKSTREAM");
     for command in [
