@@ -202,7 +202,7 @@ fn operation(route: &Route) -> Value {
         "responses": responses,
     });
     if let (Some(body), Some(fields)) = (route.request, operation.as_object_mut()) {
-        let is_optional = matches!(route.path, "/keys" | "/count" | VALUES_PATH);
+        let is_optional = matches!(route.path, "/keys" | "/count" | "/export" | VALUES_PATH);
         let body = json!({ "required": !is_optional, "content": content(body) });
         fields.insert("requestBody".into(), body);
     }
