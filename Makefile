@@ -69,7 +69,7 @@ test-otel: ## The tests of the feature `otel`
 PARTS ?= check-macos doc openapi test-otel test-long redis-suite frameworks packaging debian containers upgrade \
 	sim faults forgetting dataset join traffic \
 	kills power-cuts syscalls damage large-log \
-	increments expiry hostile churn floors resident \
+	increments expiry hostile churn floors resident scaling \
 	fuzz mutants
 
 # Needs root. It installs Debian packages, so run it on a machine or in a container for tests.
@@ -240,6 +240,12 @@ resident: ## Compare used_memory with the resident memory, before and after FLUS
 	$(CARGO) build --profile dist
 	benches/churn.py --parts honest --out $(RESULTS)/resident.md $(OPTIONS)
 
+# Needs redis-benchmark, and what `make frameworks` needs.
+.PHONY: scaling
+scaling: ## Nine nodes with three copies: capacity, CPU time, moves under load, kills, a backup and frameworks
+	$(CARGO) build --profile dist
+	benches/scaling.py --out $(RESULTS)/scaling.md $(OPTIONS)
+
 .PHONY: paths
 paths: ## How long each path of a request takes
 	$(CARGO) bench --features benches --bench paths
@@ -334,7 +340,8 @@ console-test: ## Test the web console in Chromium, with real nodes (LALLY_CONSOL
 sim: ## Simulations of whole clusters, from seed FIRST on (SEEDS of them)
 	LALLY_SIM_FIRST=$${FIRST:-1} LALLY_SIM_SEEDS=$${SEEDS:-2000} LALLY_SIM_GRPC_SEEDS=$${GRPC_SEEDS:-100} \
 		LALLY_SIM_RESULT=$(RESULTS)/simulation.md LALLY_SIM_REDIS_RESULT=$(RESULTS)/redis-simulation.md \
-		$(CARGO) test --profile sim --test it -- --include-ignored --nocapture simulation::
+		LALLY_SIM_MOVES_RESULT=$(RESULTS)/moves-simulation.md \
+		$(CARGO) test --profile sim --test it -- --include-ignored --nocapture simulation:: three_hundred_nodes
 
 # Quorums of two, a node killed in the middle, then every key compared on every node.
 .PHONY: dataset

@@ -23,6 +23,7 @@ use lally::adapters::http::{self, ClientOptions};
 use lally::adapters::memory::{
     MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
 };
+use lally::adapters::raft::RaftConsensus;
 use lally::app::Keyspace;
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
 use lally::domain::{
@@ -233,6 +234,7 @@ async fn nodes(count: u64) -> Vec<Node> {
             transport: network.transport(&addr, CLUSTER),
             detector: Arc::new(TrustingDetector::new()),
             metadata: Arc::new(metadata_file),
+            consensus: Arc::new(RaftConsensus::default()),
             quarantine: Arc::new(MemoryQuarantine::default()),
             clock: Arc::new(SystemClock),
             hooks: Vec::new(),

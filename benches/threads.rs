@@ -11,6 +11,7 @@ use lally::adapters::clock::SystemClock;
 use lally::adapters::dash_store::DashStore;
 use lally::adapters::file_aof::{AofOptions, FileAof};
 use lally::adapters::memory::{MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector};
+use lally::adapters::raft::RaftConsensus;
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
 use lally::domain::{Key, LocalData, NodeId, Start, Value};
 use lally::ports::{ClientApi, RequestOptions};
@@ -60,6 +61,7 @@ async fn start(log: FileAof) -> Node {
         transport: MemoryNetwork::new().transport("1:1", CLUSTER),
         detector: Arc::new(TrustingDetector::new()),
         metadata: Arc::new(file),
+        consensus: Arc::new(RaftConsensus::default()),
         quarantine: Arc::new(MemoryQuarantine::default()),
         clock: Arc::new(SystemClock),
         hooks: Vec::new(),

@@ -15,6 +15,7 @@ use lally::adapters::dash_store::DashStore;
 use lally::adapters::memory::{
     MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
 };
+use lally::adapters::raft::RaftConsensus;
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
 use lally::domain::{Key, LocalData, NodeId, Start, Value};
 use lally::ports::{ClientError, Effect, Hook, OpKind, Operation, Origin, RequestOptions, Veto};
@@ -90,6 +91,7 @@ pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
         transport: MemoryNetwork::new().transport("alone:1", "example"),
         detector: Arc::new(TrustingDetector::new()),
         metadata: Arc::new(metadata_file),
+        consensus: Arc::new(RaftConsensus::default()),
         quarantine: Arc::new(MemoryQuarantine::default()),
         clock: Arc::new(SystemClock),
         hooks: vec![Arc::clone(&hook) as _],

@@ -12,6 +12,7 @@ use lally::adapters::clock::SystemClock;
 use lally::adapters::memory::{
     MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
 };
+use lally::adapters::raft::RaftConsensus;
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
 use lally::domain::{Key, KeyHash, LocalData, NodeId, Record, Start, Value};
 use lally::ports::{ChangeRecord, RequestOptions, Store, VisitRecord, store_contract};
@@ -63,6 +64,7 @@ pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
         transport: MemoryNetwork::new().transport("alone:1", "example"),
         detector: Arc::new(TrustingDetector::new()),
         metadata: Arc::new(metadata_file),
+        consensus: Arc::new(RaftConsensus::default()),
         quarantine: Arc::new(MemoryQuarantine::default()),
         clock: Arc::new(SystemClock),
         hooks: Vec::new(),

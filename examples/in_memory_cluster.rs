@@ -13,6 +13,7 @@ use lally::adapters::dash_store::DashStore;
 use lally::adapters::memory::{
     MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
 };
+use lally::adapters::raft::RaftConsensus;
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
 use lally::domain::{Key, LocalData, NodeId, Start, Value};
 use lally::ports::{RequestOptions, Verdict};
@@ -35,6 +36,7 @@ async fn start_node(
         transport: network.transport(addr, CLUSTER),
         detector: Arc::new(TrustingDetector::new()),
         metadata: Arc::new(metadata_file),
+        consensus: Arc::new(RaftConsensus::default()),
         quarantine: Arc::new(MemoryQuarantine::default()),
         clock: Arc::new(SystemClock),
         hooks: Vec::new(),

@@ -18,6 +18,7 @@ use lally::adapters::file_aof::{check_log, dump_log};
 use lally::adapters::grpc::{ServerOptions, serve_connections};
 use lally::adapters::http::{self, ClientOptions};
 use lally::adapters::memory::{MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine};
+use lally::adapters::raft::RaftConsensus;
 use lally::adapters::resp::{RedisPrograms, serve_stream};
 use lally::adapters::swim::{Swim, SwimOptions};
 use lally::adapters::transfer::rdb::count_steps;
@@ -253,6 +254,7 @@ async fn node() -> Node {
         transport,
         detector,
         metadata: Arc::new(metadata_file),
+        consensus: Arc::new(RaftConsensus::default()),
         quarantine: Arc::new(MemoryQuarantine::default()),
         clock: Arc::new(SystemClock),
         hooks: Vec::new(),

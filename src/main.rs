@@ -121,7 +121,9 @@ fn start_logging(config: &Config) -> SetLogLevel {
 fn filter(level: &str) -> EnvFilter {
     let bare = !level.contains(['=', ',']);
     let directives = if bare { format!("warn,lally={level}") } else { level.to_owned() };
-    EnvFilter::new(directives)
+    // openraft logs an error for each message to a voter that is down.
+    let quiet = if level.contains("openraft") { "" } else { "openraft=off," };
+    EnvFilter::new(format!("{quiet}{directives}"))
 }
 
 fn fail(text: &str, code: u8) -> ExitCode {

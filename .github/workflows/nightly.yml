@@ -20,7 +20,7 @@ jobs:
           - sim faults forgetting dataset join traffic
           - kills power-cuts syscalls damage large-log
           - increments expiry hostile
-          - churn floors resident
+          - churn floors resident scaling
           - fuzz mutants
     runs-on: ubuntu-24.04
     timeout-minutes: 240

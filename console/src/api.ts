@@ -39,6 +39,38 @@ export interface Cluster {
   horizon: string | null;
   /** Rises with each change of the home node. */
   term: number;
+  /** Only in a partitioned cluster. There, keys and digests differ between the nodes. */
+  copies?: number;
+}
+
+/** The first and the last of each run of partitions. */
+export type Ranges = [number, number][];
+
+export interface LayoutNode {
+  id: string;
+  http_addr: string | null;
+  zone: string;
+  state: "active" | "removed" | "replaced" | "lost";
+  up: boolean;
+  partitions: number;
+  planned: number;
+  keys: number | null;
+  live_bytes: number | null;
+}
+
+export interface Layout {
+  version: number;
+  copies: number | "all";
+  paused: boolean;
+  leader: string | null;
+  settled: boolean;
+  to_move: number;
+  waits_for: string | null;
+  partitions_short: number;
+  partitions_down: number;
+  nodes: LayoutNode[];
+  shards: { owners: string[]; home: string | null; partitions: number; ranges: Ranges }[];
+  moves: { from: string[]; to: string[]; partitions: number; ranges: Ranges; waits_for: string }[];
 }
 
 /** A value: that of a key, or of one of its members. An element of a set has none. */

@@ -1,5 +1,6 @@
 // The state of the cluster in one sentence, and what to do.
-import type { Cluster, OtherMember } from "./api";
+import type { Cluster, Layout, OtherMember } from "./api";
+import { counted } from "./bytes";
 import type { Memory } from "./metrics";
 
 export interface Health {
@@ -25,10 +26,32 @@ export function trouble(member: OtherMember): string | null {
   return null;
 }
 
-export function health(cluster: Cluster, notReady: string | null, memory: Memory, isDiskFull: boolean): Health {
+/** What is wrong with the copies of the partitions; null if nothing is. */
+export function missingCopies(down = 0, short = 0): Health | null {
+  if (down > 0) {
+    const sentence = `No owner of ${counted(down, "partition")} is up. Requests for their keys fail.`;
+    return { level: "bad", sentence, advice: "Start the nodes that are down." };
+  }
+  if (short === 0) return null;
+  const advice = "Start the nodes that are down, or add nodes. Do not stop others meanwhile.";
+  return { level: "warning", sentence: `Copies of ${counted(short, "partition")} are missing.`, advice };
+}
+
+/** It has no progress in it, because screen readers announce each change. */
+export function layoutHealth(layout: Layout): Health {
+  const missing = missingCopies(layout.partitions_down, layout.partitions_short);
+  if (missing) return missing;
+  if (!layout.leader) return { level: "warning", sentence: "The voters have no leader, so the layout cannot change." };
+  if (layout.paused) return { level: "warning", sentence: "Moves are paused.", advice: "To resume them, run: lally layout apply" };
+  const sentence = layout.settled ? `Each partition is on ${counted(Number(layout.copies), "node")}.` : "No copy is missing. Some moves are not finished yet.";
+  return { level: "good", sentence };
+}
+
+export function health(cluster: Cluster, notReady: string | null, memory: Memory, isDiskFull: boolean, missing: Health | null): Health {
   if (notReady) {
     return { level: "bad", sentence: `This node is not ready: ${notReady}`, advice: "Use another node until it is." };
   }
+  if (missing?.level === "bad") return missing;
   if (isDiskFull) {
     return { level: "bad", sentence: "The disk of this node is full. Writes are refused.", advice: "Free some disk space. The node continues by itself." };
   }
@@ -46,13 +69,14 @@ export function health(cluster: Cluster, notReady: string | null, memory: Memory
   if (down.length > 0) {
     const names = down.map(nameOf).join(", ");
     const all = members.length + 1;
-    const noMajority = 2 * (all - down.length) <= all;
+    const noMajority = !cluster.copies && 2 * (all - down.length) <= all;
     return {
       level: noMajority ? "bad" : "warning",
-      sentence: `${all - down.length} of ${all} members are up. ${names} ${down.length > 1 ? "are" : "is"} down.${noMajority ? " Requests with a quorum of majority fail." : ""}${memory.isSlowed ? ` ${slowed}` : ""}`,
+      sentence: `${all - down.length} of ${all} members are up. ${names} ${down.length > 1 ? "are" : "is"} down.${noMajority ? " Requests with a quorum of majority fail." : ""}${missing ? ` ${missing.sentence}` : ""}${memory.isSlowed ? ` ${slowed}` : ""}`,
       advice: "Start it again. If it will never come back, have it forgotten on the page Nodes.",
     };
   }
+  if (missing) return missing;
   if (memory.isSlowed) return { level: "warning", sentence: slowed, advice: "Raise max_memory." };
   const troubled = members.map((member) => ({ member, what: trouble(member) })).find(({ what }) => what);
   if (troubled) {
@@ -79,5 +103,5 @@ export function health(cluster: Cluster, notReady: string | null, memory: Memory
   }
   return members.length === 0
     ? { level: "good", sentence: "This node is healthy. It is the only one, so its data is on one machine." }
-    : { level: "good", sentence: `All ${members.length + 1} members are up and hold the same data.` };
+    : { level: "good", sentence: `All ${members.length + 1} members are up and ${cluster.copies ? "in sync" : "hold the same data"}.` };
 }

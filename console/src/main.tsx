@@ -8,6 +8,7 @@ import { Data } from "./pages/data";
 import { Live } from "./pages/live";
 import { Nodes } from "./pages/nodes";
 import { Overview } from "./pages/overview";
+import { Partitions } from "./pages/partitions";
 import { Requests } from "./pages/requests";
 import { Boundary } from "./parts";
 import { follow, pause, signedIn, signedOut, useStatus } from "./status";
@@ -17,6 +18,7 @@ const PAGES = [
   ["data", "Data"],
   ["live", "Live"],
   ["nodes", "Nodes"],
+  ["partitions", "Partitions"],
   ["requests", "Requests"],
 ] as const;
 
@@ -79,7 +81,7 @@ function App() {
       {problem && <p class="problem" role="alert">{problem} Trying again …</p>}
       <main id="main" tabIndex={-1}>
         <Boundary key={`${page}/${id}`}>
-          {!access ? <p>{problem ?? "Asking the node …"}</p> : page === "data" ? <Data /> : page === "live" ? <Live /> : page === "nodes" ? <Nodes id={id} /> : page === "requests" ? <Requests /> : <Overview />}
+          {!access ? <p>{problem ?? "Asking the node …"}</p> : page === "data" ? <Data /> : page === "live" ? <Live /> : page === "nodes" ? <Nodes id={id} /> : page === "partitions" ? <Partitions /> : page === "requests" ? <Requests /> : <Overview />}
         </Boundary>
       </main>
       {needsToken && <Modal>{signIn}</Modal>}

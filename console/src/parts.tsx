@@ -2,7 +2,7 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useErrorBoundary, useRef, useState } from "preact/hooks";
 import { type Cluster, type Member, nodeTime } from "./api";
-import { duration } from "./bytes";
+import { counted, duration } from "./bytes";
 import { type Health, nameOf } from "./health";
 import { useStatus } from "./status";
 
@@ -32,11 +32,15 @@ export function State({ member }: { member: Pick<Member, "state"> }) {
 }
 
 export function MemberRole({ member }: { member: Member }) {
-  return member.home ? <span class="state home">home node</span> : <span class="muted">member</span>;
+  const isPartitioned = !!useStatus().cluster?.copies;
+  return member.home && !isPartitioned ? <span class="state home">home node</span> : <span class="muted">member</span>;
 }
 
 /** Names the home node and the term. */
 export function HomeNode({ cluster }: { cluster: Cluster }) {
+  if (cluster.copies) {
+    return <p>Each key is on {counted(cluster.copies, "node")}, so the members hold different keys. <a href="#/partitions">The map</a> shows the home nodes.</p>;
+  }
   const home = [cluster.node, ...cluster.members].find((member) => member.home);
   if (!home) return <p>This node hears no home node. The last term is {cluster.term}.</p>;
   return <p>The home node is {nameOf(home)}, in term {cluster.term}.</p>;

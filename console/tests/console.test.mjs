@@ -601,6 +601,35 @@ test("the first page of a prefix takes few requests, however many keys there are
   }
 });
 
+test("the map shows partitions, moves and missing copies, also on a phone", async () => {
+  const { nodes, stop } = await cluster(2, ["--copies", "1", "--transfer-rate", "1KiB"]);
+  try {
+    const { page, done } = await open(`${nodes[0].url}/console`, { viewport: { width: 360, height: 740 } });
+    await page.getByText("All 2 members are up and in sync.").waitFor();
+    await visit(page, "Partitions");
+    await page.getByRole("img", { name: "home node: 2,048; other copy: 0; moving here: 0" }).nth(1).waitFor();
+
+    // So much data takes minutes to move.
+    await nodes[0].redis(...Array.from({ length: 200 }, (_, at) => ["SET", `key:${at}`, "v".repeat(10_000)]));
+    const { node } = await nodes[1].call("GET", "/cluster");
+    assert.equal((await nodes[0].call("POST", "/layout", { action: "remove", node: node.id })).status, "success");
+    await page.getByRole("img", { name: /moving here: [1-9]/ }).waitFor();
+    await page.getByRole("list", { name: "Moves" }).getByText(`to ${new URL(nodes[0].url).host}: `).first().waitFor();
+    await nodes[1].kill();
+    await page.getByText("Requests for their keys fail.").waitFor();
+
+    await page.evaluate(axe.source);
+    for (const colorScheme of ["light", "dark"]) {
+      await page.emulateMedia({ colorScheme });
+      assert.deepEqual((await page.evaluate(() => globalThis.axe.run())).violations, []);
+    }
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360);
+    await done();
+  } finally {
+    await stop();
+  }
+});
+
 for (const colorScheme of ["light", "dark"]) {
   test(`every page is accessible, ${colorScheme}`, async () => {
     await three.nodes[0].call("POST", "/add", { key: "greeting", value: '{"a":1}', ttl_ms: 600_000 });

@@ -25,6 +25,26 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "nodes disagree on how many members are up; the network between them may be partitioned"
+      - alert: LallyPartitionsDown
+        expr: max by (job) (lally_partitions_down) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions have no owner that is up, so requests for their keys fail"
+      - alert: LallyPartitionsShort
+        expr: max by (job) (lally_partitions_short) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partitions have too few copies; `lally layout` says why"
+      - alert: LallyMovesStuck
+        expr: |
+          max by (job) (lally_partitions_moving) > 0
+            and sum by (job) (changes(lally_layout_version[10m]) + increase(lally_moved_bytes_total[10m])) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the moves of {{ $value }} partitions make no progress; `lally layout` says what they wait for"
       - alert: LallyWritesRefusedForSpace
         expr: sum by (instance, code) (rate(lally_requests_total{code=~"disk_full|memory_full"}[5m])) > 0
         labels: {severity: critical}

@@ -9,17 +9,20 @@
 //! If the file system cannot swap names or allocate space ahead, the draft is renamed. Then the metadata cannot be saved
 //! on a full disk.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::domain::layout::{Layout, ShardId};
 use crate::domain::{Member, NodeId, Phase};
-use crate::ports::{MetadataError, MetadataStore, NodeMetadata};
+use crate::ports::{LayoutMetadata, MetadataError, MetadataStore, NodeMetadata};
 
 /// Extra space for members that are not in the metadata yet. It is enough for at least twenty.
 const ROOM_BYTES: u64 = 4_096;
@@ -182,6 +185,38 @@ struct MetadataForm {
     members: Vec<MemberForm>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     replacements: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    partitioning: Option<LayoutForm>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LayoutForm {
+    layout: Layout,
+    terms: BTreeMap<ShardId, u64>,
+    /// In Base64.
+    consensus: String,
+}
+
+impl From<&LayoutMetadata> for LayoutForm {
+    fn from(saved: &LayoutMetadata) -> Self {
+        Self {
+            layout: Layout::clone(&saved.layout),
+            terms: saved.terms.clone(),
+            consensus: BASE64_STANDARD.encode(&saved.consensus),
+        }
+    }
+}
+
+impl TryFrom<LayoutForm> for LayoutMetadata {
+    type Error = String;
+
+    fn try_from(form: LayoutForm) -> Result<Self, String> {
+        let layout = Some(form.layout).filter(Layout::is_valid).ok_or("the layout is damaged")?;
+        let consensus =
+            BASE64_STANDARD.decode(form.consensus).map_err(|error| error.to_string())?;
+        Ok(Self { layout: layout.into(), terms: form.terms, consensus: consensus.into() })
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -212,6 +247,8 @@ impl From<&NodeMetadata> for MetadataForm {
             cluster: metadata.cluster.clone(),
             members: metadata.members.iter().map(MemberForm::from).collect(),
             replacements: metadata.replacements.iter().map(NodeId::to_string).collect(),
+            partitioning: (metadata.layout != LayoutMetadata::default())
+                .then(|| (&metadata.layout).into()),
         }
     }
 }
@@ -226,6 +263,7 @@ impl TryFrom<MetadataForm> for NodeMetadata {
             phase: form.phase.into(),
             term: form.term,
             cluster: form.cluster,
+            layout: form.partitioning.map(TryInto::try_into).transpose()?.unwrap_or_default(),
             members: form.members.into_iter().map(Member::try_from).collect::<Result<_, _>>()?,
             replacements: form
                 .replacements
@@ -310,6 +348,7 @@ mod tests {
             ],
             term: 0,
             replacements: vec![NodeId::new(2)],
+            layout: LayoutMetadata::default(),
         }
     }
 

@@ -18,6 +18,7 @@ pub mod json_quarantine;
 pub mod memory;
 #[cfg(feature = "otel")]
 pub mod otel;
+pub mod raft;
 pub mod record_lines;
 pub mod resp;
 pub mod swim;

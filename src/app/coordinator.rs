@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use crate::app::clock::clock_skew::ClockSkew;
 use crate::app::hooks::chain::HookChain;
 use crate::app::joining::announcer::Announcer;
+use crate::app::layout::controller::Controller;
+use crate::app::layout::shards::Shards;
 use crate::app::log::backups::Backups;
 use crate::app::log::compactor::Compactor;
 use crate::app::membership::members::Members;
@@ -28,28 +30,31 @@ use crate::app::runtime::lifecycle::Lifecycle;
 use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::settings::RequestLimits;
 use crate::app::runtime::tasks::Tasks;
+use crate::app::scans::exports::Exports;
+use crate::app::scans::listing;
 use crate::app::watching::watcher::Watcher;
 use crate::app::write::write_path::{Request, WritePath};
+use crate::domain::layout::{Layout, ShardId};
 use crate::domain::{
     Access, Content, Eviction, Forgotten, Home, InternalKey, Key, KeyPage, MemberState, NodeId,
-    Placement, QuorumSpec, StopCheck, StopCheckMember, StopRisk, Value,
+    QuorumSpec, StopCheck, StopCheckMember, StopRisk, Value,
 };
 use crate::ports::{
     Answer, BackupStream, ChangeStream, ChangeWaiter, ClientApi, ClientError, ClusterStatus,
     Command, CommandResult, Compacted, Consistency, ExpiryCondition, FailoverError, ForgetError,
-    KeyCopy, Listing, LogLevel, Lookups, MemberListing, MemberPage, NoLogLevel, NodeStats, OpKind,
-    OpLog, Operation, Origin, PeerTransport, Program, ProgramAnswer, RequestOptions, Snapshot,
-    Watch,
+    KeyCopy, LayoutApi, Listing, LogLevel, Lookups, MemberListing, MemberPage, NoLogLevel,
+    NodeStats, OpKind, OpLog, Operation, Origin, PeerTransport, Program, ProgramAnswer, Reach,
+    Refusal, RequestOptions, Snapshot, Watch,
 };
 
 /// The warning of a node that is ready although its disk is full.
 const DISK_FULL: &str = "the disk is full; only reads and removals work until there is space";
 
+/// The same if other nodes are missing. No node can do more.
+const PARTITIONS_DOWN: &str = "some partitions have no owner that is up; see `lally layout`";
+
 /// The longest timeout that a request may ask for.
 const MAX_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Each keeps the old values of the keys that change while it is in use.
-pub(super) const MAX_SNAPSHOTS: usize = 4;
 
 /// A long request of a Redis client gets another second for each 2 MiB. It may cross the network twice, and is written to several
 /// logs.
@@ -70,6 +75,8 @@ pub struct Coordinator {
     pub(crate) hooks: Arc<HookChain>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) writes: Arc<WritePath>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) controller: Arc<Controller>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) log: Arc<dyn OpLog>,
     pub(crate) repair: Arc<ReadRepair>,
@@ -82,8 +89,7 @@ pub struct Coordinator {
     pub(crate) digest_checker: Arc<DigestChecker>,
     pub(crate) compactor: Arc<Compactor>,
     pub(crate) backups: Backups,
-    /// Has [`MAX_SNAPSHOTS`] permits.
-    pub(crate) snapshots: Arc<Semaphore>,
+    pub(crate) exports: Arc<Exports>,
     pub(crate) tasks: Tasks,
 }
 
@@ -94,8 +100,10 @@ impl ClientApi for Coordinator {
         let deadline = self.check_request(&options, &limits)?;
         let hooks = self.ask_hooks(OpKind::Get, &key, None).await?;
         let mut answer = self.read(key.clone(), options, limits, deadline).await?;
-        if answer.value.is_none() {
-            self.replica.check_type(&key)?;
+        if answer.value.is_none()
+            && self.shards.is_value(&key, deadline).await == Some(key.is_part())
+        {
+            return Err(Refusal::WrongType.into());
         }
         self.note_read(&key, answer.value.is_some());
         if !self.hooks.is_empty() {
@@ -169,6 +177,15 @@ impl ClientApi for Coordinator {
         let quorum = options.quorum.unwrap_or(limits.read_quorum);
         let key = page.key.clone();
         let found = self.reader.members(page, quorum, deadline, options.trace).await?;
+        if found.answer.achieved == 0 && self.members.is_partitioned() {
+            return Err(ClientError::NoOwner);
+        }
+        if found.members.is_empty()
+            && found.next.is_none()
+            && self.shards.is_value(&key, deadline).await == Some(true)
+        {
+            return Err(Refusal::WrongType.into());
+        }
         self.note_read(&key, !found.members.is_empty());
         Ok(found)
     }
@@ -186,8 +203,12 @@ impl ClientApi for Coordinator {
 
     async fn list(&self, listing: Listing) -> Result<KeyPage, ClientError> {
         self.check_scan()?;
-        let Listing { prefix, from, limit } = listing;
-        Ok(self.replica.list(from, &prefix, limit).await)
+        listing::list(&self.shards, listing).await
+    }
+
+    async fn count(&self, prefix: Vec<u8>) -> Result<u64, ClientError> {
+        self.check_scan()?;
+        listing::count(&self.shards, &prefix).await
     }
 
     async fn run(
@@ -213,8 +234,15 @@ impl ClientApi for Coordinator {
         }
         let quorum = if program.writes() { limits.write_quorum } else { limits.read_quorum };
         let command = Command::Program(program, Arc::clone(self.hooks.own()));
-        let request = self.request(command, options, options.quorum.unwrap_or(quorum), until);
-        let CommandResult { answer, reply, for_hooks, lookups } = self.writes.run(request).await?;
+        let mut request = self.request(command, options, options.quorum.unwrap_or(quorum), until);
+        let CommandResult { answer, reply, for_hooks, lookups } =
+            self.shards.run(&mut request).await?;
+        if request.reach.as_deref() == Some(&Reach::AllNodes) {
+            let mut wait =
+                self.request(Command::Wait, options, QuorumSpec::Count(self.count_alive()), until);
+            // A member that does not answer gets it later.
+            Box::pin(self.shards.run(&mut wait)).await.ok();
+        }
         self.writes.memory.count(lookups);
         if let Some((hook, reason)) = for_hooks.veto {
             return Err(self.hooks.veto(&hook, reason));
@@ -230,69 +258,41 @@ impl ClientApi for Coordinator {
         steps: Bytes,
         access: Access,
     ) -> Result<Option<ProgramAnswer>, ClientError> {
-        let Some(program) =
-            self.writes.state.programs.get().and_then(|it| it.import(&steps, access))
-        else {
-            return Ok(None);
+        let Some(programs) = self.writes.state.programs.get() else { return Ok(None) };
+        let options = |shard| {
+            let [(up, configured), (_, majority)] =
+                [self.live.limits().write_quorum, QuorumSpec::Majority]
+                    .map(|it| self.shards.count_owners(shard, it));
+            let quorum = (configured < majority && majority <= up).then_some(QuorumSpec::Majority);
+            RequestOptions { quorum, timeout: Some(MAX_TIMEOUT), ..RequestOptions::default() }
         };
-        let (up, view) = (self.count_alive(), self.members.view());
-        let [configured, majority] = [self.live.limits().write_quorum, QuorumSpec::Majority]
-            .map(|it| Placement::of(&view).required(it).get());
-        let quorum =
-            (configured < majority && majority <= up.get()).then_some(QuorumSpec::Majority);
-        self.run(
-            program,
-            RequestOptions { quorum, timeout: Some(MAX_TIMEOUT), ..RequestOptions::default() },
-        )
-        .await
-        .map(Some)
+        programs.import(&steps, access, self, &options).await
     }
 
     async fn snapshot(&self, prefix: Vec<u8>) -> Result<Snapshot, ClientError> {
         self.check_scan()?;
-        let turn = Arc::clone(&self.snapshots).try_acquire_owned();
-        let turn =
-            Box::new(turn.map_err(|_| ClientError::Overloaded("too many exports are running"))?);
-        // The commits of the home node have to be here.
-        let (options, limits) = (RequestOptions::default(), self.live.limits());
-        let request = self.request(
-            Command::Wait,
-            options,
-            QuorumSpec::Count(self.count_alive()),
-            self.check_request(&options, &limits)?,
-        );
-        let answers = self.writes.run(request).await.map_or(1, |it| it.answer.achieved.max(1));
-        if !Placement::of(&self.members.view())
-            .required(limits.read_quorum)
-            .is_met_by(answers as usize)
-        {
-            return Err(ClientError::NoHomeNode);
-        }
-        let functions = self
-            .replica
-            .store()
-            .record(&InternalKey::Functions.key())
-            .filter(|_| prefix.is_empty());
-        let (now, records) =
-            self.replica.snapshot(prefix).await.ok_or(ClientError::ShuttingDown)?;
-        let has_hooks = !(self.hooks.is_empty() && self.hooks.has_no_veto_hooks());
-        for key in records.iter().take_while(|_| has_hooks).map(Key::of_record) {
-            self.ask_hooks(OpKind::Get, &key, None).await?;
-            self.hooks.after_read(&key, true);
-            tokio::task::coop::consume_budget().await;
-        }
-        let libraries = self
-            .writes
-            .state
-            .programs
-            .get()
-            .zip(functions)
-            .map(|(it, record)| it.libraries(&record, now));
-        Ok(Snapshot { now, records, libraries: libraries.unwrap_or_default(), turn })
+        self.exports.snapshot(prefix, true).await
+    }
+
+    async fn snapshot_for_backup(&self) -> Result<Snapshot, ClientError> {
+        self.check_scan()?;
+        self.exports.snapshot(Vec::new(), false).await
     }
 
     fn home(&self) -> Option<Home> {
         self.writes.role.view().home
+    }
+
+    fn layout(&self) -> Arc<Layout> {
+        self.members.layout()
+    }
+
+    fn home_of(&self, shard: ShardId) -> Option<NodeId> {
+        self.shards.home_of(shard)
+    }
+
+    fn layout_api(&self) -> Arc<dyn LayoutApi> {
+        Arc::clone(&self.controller) as _
     }
 
     async fn wait_for_copies(
@@ -303,9 +303,16 @@ impl ClientApi for Coordinator {
         let deadline = self.check_request(&options, &self.live.limits())?;
         // At least one other member is asked, so that the answer says something.
         let quorum = QuorumSpec::Count(NonZeroU32::MIN.saturating_add(count.max(1)));
-        let result =
-            self.writes.run(self.request(Command::Wait, options, quorum, deadline)).await?;
-        Ok(result.answer.achieved.saturating_sub(1))
+        let layout = self.members.layout();
+        let waits = layout.shards().values().filter_map(|it| it.partitions.iter().next()).map(
+            async |first| {
+                let reach = Some(Reach::Keys([first].into_iter().collect()).into());
+                let mut request =
+                    Request { reach, ..self.request(Command::Wait, options, quorum, deadline) };
+                self.shards.run(&mut request).await.map(|it| it.answer.achieved.saturating_sub(1))
+            },
+        );
+        Ok(try_join_all(waits.collect::<Vec<_>>()).await?.into_iter().min().unwrap_or_default())
     }
 
     async fn set_setting(
@@ -321,6 +328,10 @@ impl ClientApi for Coordinator {
         self.write(command, options, deadline, Duration::ZERO).await.map(drop)
     }
 
+    async fn cross_slot(&self) -> Vec<crate::ports::CrossSlot> {
+        self.shards.cross_slot().await
+    }
+
     async fn ask_all(&self, question: Bytes) -> Vec<Bytes> {
         self.writes.mail.ask_all(question).await
     }
@@ -331,16 +342,14 @@ impl ClientApi for Coordinator {
 
     async fn watch(&self, watch: Watch) -> Result<Box<dyn ChangeStream>, ClientError> {
         self.check_scan()?;
-        let (view, replica) = (self.members.view(), Arc::clone(&self.replica));
-        let process = (view.me().id, view.me().generation);
-        let (lifecycle, hooks) = (Arc::clone(&self.lifecycle), Arc::clone(&self.hooks));
-        Ok(Box::new(Watcher::new(replica, lifecycle, hooks, process, watch)))
+        Ok(Box::new(Watcher::open(Arc::clone(&self.shards), watch).await?))
     }
 
     async fn copies(&self, key: Key, options: RequestOptions) -> Result<Vec<KeyCopy>, ClientError> {
         let deadline = self.check_request(&options, &self.live.limits())?;
         self.ask_hooks(OpKind::Get, &key, None).await?;
-        Ok(self.reader.copies(&key, deadline).await)
+        let is_value = self.shards.is_value(&key, deadline).await == Some(true);
+        Ok(self.reader.copies(&key, is_value, deadline).await)
     }
 
     fn settings(&self) -> Option<String> {
@@ -363,6 +372,8 @@ impl ClientApi for Coordinator {
         // Reads and removals still work. If the disks of all nodes are full, no other
         // node can do more.
         let warning = self.log.stats().is_full.then_some(DISK_FULL);
+        let warning = warning
+            .or_else(|| (self.shards.partitions_with_fewer_than(1) > 0).then_some(PARTITIONS_DOWN));
         Ok(warning.or_else(|| self.writes.memory.state().advice()).map(str::to_owned))
     }
 
@@ -398,7 +409,11 @@ impl ClientApi for Coordinator {
     async fn backup(&self) -> Result<Box<dyn BackupStream>, ClientError> {
         // Incomplete data is not a backup.
         self.check_scan()?;
-        self.backups.begin().await
+        let has_all =
+            || (!self.members.is_partitioned()).then_some(()).ok_or(ClientError::SpansShards);
+        has_all()?;
+        let backup = self.backups.begin().await?;
+        has_all().map(|()| backup)
     }
 
     fn stop_risks(&self) -> Vec<StopRisk> {
@@ -410,7 +425,8 @@ impl ClientApi for Coordinator {
             in_sync: other.in_sync,
         });
         let RequestLimits { read_quorum, write_quorum, .. } = self.live.limits();
-        StopCheck { others: others.collect(), read_quorum, write_quorum }.risks()
+        let check = StopCheck { others: others.collect(), read_quorum, write_quorum };
+        [check.risks(), check.shard_risks(&self.members.layout(), self.members.me())].concat()
     }
 
     fn set_log_level(&self, level: LogLevel) -> Result<(), NoLogLevel> {
@@ -442,11 +458,13 @@ impl Coordinator {
     fn note_read(&self, key: &Key, is_found: bool) {
         let guard = &self.writes.memory;
         guard.count(Lookups { hits: is_found.into(), misses: (!is_found).into() });
-        if is_found
-            && guard.eviction() != Eviction::None
-            && let Some(record) = self.replica.store().record(key)
-        {
-            guard.note_read(&record, self.replica.hlc.now(), || self.writes.role.view().is_me);
+        if !is_found || guard.eviction() == Eviction::None {
+            return;
+        }
+        match self.replica.store().record(key) {
+            Some(record) => guard
+                .note_read(&record, self.replica.hlc.now(), || self.writes.home_for(key).is_some()),
+            None => guard.tell_home_of_read(key.whole()),
         }
     }
 
@@ -464,7 +482,14 @@ impl Coordinator {
         deadline: Instant,
     ) -> Request {
         let deadline = self.writes.state.long_runs.deadline(deadline);
-        Request { command, quorum, deadline, trace: options.trace, is_local: options.is_local }
+        Request {
+            command,
+            quorum,
+            deadline,
+            trace: options.trace,
+            is_local: options.is_local,
+            reach: None,
+        }
     }
 
     /// Runs a command about which the hooks were asked, for this long.
@@ -477,7 +502,7 @@ impl Coordinator {
     ) -> Result<Answer, ClientError> {
         let quorum = options.quorum.unwrap_or_else(|| self.live.limits().write_quorum);
         let mut answer =
-            self.writes.run(self.request(command, options, quorum, deadline)).await?.answer;
+            self.shards.run(&mut self.request(command, options, quorum, deadline)).await?.answer;
         answer.wait_times.hooks = hooks;
         Ok(answer)
     }
@@ -499,7 +524,13 @@ impl Coordinator {
         };
         // A node that counts has at least its own copy.
         let is_answered = answer.achieved > 0;
-        let nobody = || ClientError::NotReady("no member with the data answered".into());
+        let nobody = || {
+            if self.members.is_partitioned() {
+                ClientError::NoOwner
+            } else {
+                ClientError::NotReady("no member with the data answered".into())
+            }
+        };
         is_answered.then_some(answer).ok_or_else(nobody)
     }
 

@@ -39,7 +39,7 @@ impl Delayed {
         let mut exceptions = Vec::new();
         for (index, write) in commit.entries.iter().enumerate() {
             let trace = commit.traces.iter().find(|(at, _)| *at == index).map(|(_, trace)| *trace);
-            let call = PeerCall { timeout: Duration::from_secs(10), trace };
+            let call = PeerCall { trace, ..Duration::from_secs(10).into() };
             let reply = match self.write(&peer, write.clone(), call).await {
                 Err(PeerError::Unreachable(_) | PeerError::TimedOut) => return,
                 reply => reply.ok(),

@@ -8,15 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::adapters::dash_store::DashStore;
+use crate::adapters::raft::RaftConsensus;
 use crate::app::membership::members::Members;
 use crate::app::runtime::settings::NodeSettings;
+use crate::domain::layout::LayoutId;
 use crate::domain::{
     Entry, Key, KeyedEntry, Liveness, Member, NodeId, Phase, Start, Timestamp, Value, Version,
 };
 use crate::ports::{
-    Announcement, Answer, ClientApi, Hook, LogStats, MockClock, MockFailureDetector,
-    MockMetadataStore, MockOpLog, MockPeerTransport, MockQuarantine, NodeMetadata, PeerStats,
-    ProtocolRange, Replayed, WriteReply,
+    Announcement, Answer, ClientApi, Hook, LayoutMetadata, LogStats, MockClock,
+    MockFailureDetector, MockMetadataStore, MockOpLog, MockPeerTransport, MockQuarantine,
+    NodeMetadata, PeerStats, ProtocolRange, Replayed, WriteReply,
 };
 
 use super::delayed::{Delayed, DelayedLog};
@@ -103,6 +105,7 @@ impl Fixture {
             }),
             detector: Arc::new(MockFailureDetector::new()),
             metadata: Arc::new(MockMetadataStore::new()),
+            consensus: Arc::new(RaftConsensus::default()),
             quarantine: Arc::new(MockQuarantine::new()),
             clock: Arc::new(clock),
             hooks: self.hooks,
@@ -115,6 +118,7 @@ impl Fixture {
             members: Vec::new(),
             term: 0,
             replacements: Vec::new(),
+            layout: LayoutMetadata::default(),
         };
         let node = Node::new(parts, self.settings, &metadata, Start::Resume);
         api.get_or_init(|| Arc::downgrade(&node.replica_api()));
@@ -192,5 +196,6 @@ pub(crate) fn announced(sender: Member, members: Vec<Member>) -> Announcement {
         called: String::new(),
         is_complete: false,
         max_memory: 0,
+        layout: LayoutId::default(),
     }
 }

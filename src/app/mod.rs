@@ -11,6 +11,7 @@ mod clock;
 mod home;
 mod hooks;
 mod joining;
+mod layout;
 mod log;
 mod membership;
 mod memory;
@@ -18,6 +19,7 @@ mod read;
 mod repair;
 mod replica;
 mod runtime;
+mod scans;
 mod watching;
 mod write;
 

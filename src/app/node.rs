@@ -20,6 +20,8 @@ use crate::app::home::role::Role;
 use crate::app::hooks::chain::HookChain;
 use crate::app::joining::announcer::Announcer;
 use crate::app::joining::join::Joining;
+use crate::app::layout::controller::Controller;
+use crate::app::layout::shards::Shards;
 use crate::app::log::compactor::Compactor;
 use crate::app::membership::members::Members;
 use crate::app::membership::reachability::Reachability;
@@ -41,12 +43,16 @@ use crate::app::runtime::lifecycle::{Lifecycle, LifecycleStage};
 use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::settings::NodeSettings;
 use crate::app::runtime::tasks::Tasks;
+use crate::app::scans::exports::Exports;
+use crate::app::scans::listing;
+use crate::app::watching::feed_cursor::FeedCursor;
 use crate::app::watching::notifier::Notifier;
 use crate::app::write::write_path::{WritePath, WriteState};
+use crate::domain::layout::ShardId;
 use crate::domain::{Member, NodeId, Pressure, Start, Timestamp};
-use crate::ports::{ClientApi, LogError, NodeMetadata, Programs, Replayed, ReplicaApi};
+use crate::ports::{ClientApi, LogError, NodeMetadata, Programs, Replayed, ReplicaApi, Service};
 
-use super::coordinator::{Coordinator, MAX_SNAPSHOTS};
+use super::coordinator::Coordinator;
 use super::parts::NodeParts;
 use super::peer_service::PeerService;
 
@@ -86,6 +92,7 @@ pub struct Node {
     compactor: Arc<Compactor>,
     coordinator: Arc<Coordinator>,
     peer_service: Arc<PeerService>,
+    shards: Arc<Shards>,
     parts: NodeParts,
     settings: NodeSettings,
     start: Start,
@@ -225,7 +232,10 @@ impl Node {
             Arc::clone(&members),
         ));
         let process = settings.random_seed ^ me.id.as_u64() ^ me.generation.rotate_right(24);
-        let writes = Arc::new(WritePath {
+        let shards = Shards::new(settings.clone(), &metadata.layout, |shards| WritePath {
+            shard: ShardId::EVERYONE,
+            owners: None,
+            shards,
             lifecycle: Arc::clone(&lifecycle),
             members: Arc::clone(&members),
             replica: Arc::clone(&replica),
@@ -242,22 +252,27 @@ impl Node {
             role: Role::new(settings.failover_timeout, metadata.term),
             state: WriteState::default(),
         });
+        let writes = Arc::clone(&shards.root);
         // Weak, because the write path holds the replica.
-        let (of_repairs, of_changes) = (Arc::downgrade(&writes), Arc::downgrade(&writes));
+        let (of_repairs, of_changes) = (Arc::downgrade(&shards), Arc::downgrade(&writes));
         replica.on_repair.get_or_init(|| {
             Box::new(move |entries| of_repairs.upgrade().iter().for_each(|it| it.pass_on(entries)))
         });
         replica.feed.on_change.get_or_init(|| {
             Box::new(move |key| of_changes.upgrade().iter().for_each(|it| it.note_changed(key)))
         });
+        shards.serve_own(Service::Keys, listing::answer);
+        shards.serve_own(Service::Watch, FeedCursor::answer);
         let coordinator = Arc::new(Coordinator {
-            snapshots: Arc::new(tokio::sync::Semaphore::new(MAX_SNAPSHOTS)),
+            controller: Controller::new(&shards, &announcer, &parts.consensus),
+            exports: Exports::new(&shards),
             live,
             lifecycle: Arc::clone(&lifecycle),
             members: Arc::clone(&members),
             hooks,
             reader,
-            writes: Arc::clone(&writes),
+            writes,
+            shards: Arc::clone(&shards),
             replica: Arc::clone(&replica),
             log: Arc::clone(&parts.log),
             repair,
@@ -265,7 +280,7 @@ impl Node {
             anti_entropy: Arc::clone(&anti_entropy),
             announcer: Arc::clone(&announcer),
             clocks: Arc::clone(&clocks),
-            lags: Arc::new(ReplicationLags::new(&members, &handoff, &anti_entropy, &writes)),
+            lags: Arc::new(ReplicationLags::new(&members, &handoff, &anti_entropy, &shards)),
             transport: Arc::clone(&parts.transport),
             digest_checker: Arc::new(DigestChecker::new(keyspace, settings.scans)),
             compactor: Arc::clone(&compactor),
@@ -277,7 +292,7 @@ impl Node {
             announcer: Arc::clone(&announcer),
             detector: Arc::clone(&parts.detector),
             clock: Arc::clone(&clock),
-            writes,
+            shards: Arc::clone(&shards),
             scans: settings.scans,
             slow_calls: SlowCalls::with_threshold(settings.slow_log_threshold),
         });
@@ -293,6 +308,7 @@ impl Node {
             compactor,
             coordinator,
             peer_service,
+            shards,
             parts,
             settings,
             start,
@@ -323,7 +339,7 @@ impl Node {
 
     /// Sets the adapter whose programs this node runs, also for clients of other nodes. Only the first call has an effect.
     pub fn run_programs_of(&self, programs: Arc<dyn Programs>) {
-        let notifier = Notifier::new(Arc::clone(&programs), &self.coordinator.writes);
+        let notifier = Notifier::new(Arc::clone(&programs), &self.coordinator.shards);
         self.replica.feed.notifier.get_or_init(|| notifier);
         self.coordinator.writes.state.programs.get_or_init(|| programs);
     }
@@ -355,8 +371,8 @@ impl Node {
             self.parts.detector.watch(member);
         }
         self.apply_commits_through(&self.replica_api());
-        self.coordinator.writes.start_role();
-        self.tasks.spawn_loop(Arc::clone(&self.coordinator.writes).run_role());
+        self.shards.start();
+        self.coordinator.controller.start();
 
         let (announcer, stopped) = (Arc::clone(&self.announcer), self.tasks.stopped());
         self.tasks.spawn(async move { announcer.run_spreading(stopped).await });
@@ -395,6 +411,7 @@ impl Node {
             grace: self.settings.tombstone_grace,
             min_absence: self.settings.min_absence,
             max_absence: self.settings.max_absence,
+            shards: Arc::clone(&self.shards),
             guard: Arc::clone(&self.coordinator.writes.memory),
         };
         self.tasks.spawn_loop(collector.run(random_seed));
@@ -407,6 +424,7 @@ impl Node {
             lifecycle: Arc::clone(&self.lifecycle),
             replica: Arc::clone(&self.replica),
             remembered: self.remembered.clone(),
+            shards: Arc::clone(&self.shards),
         };
         self.tasks.spawn_loop(joining.run());
     }
@@ -425,10 +443,7 @@ impl Node {
     /// left. Takes at most seven and a half seconds.
     pub async fn leave(&self) {
         self.refuse_clients();
-        if tokio::time::timeout(HANDOVER_TIMEOUT, self.coordinator.writes.step_down())
-            .await
-            .is_err()
-        {
+        if tokio::time::timeout(HANDOVER_TIMEOUT, self.shards.step_down()).await.is_err() {
             tracing::warn!("stopping before another member has taken the role of the home node");
         }
         self.finish_up().await;
@@ -436,6 +451,11 @@ impl Node {
         let delivering = self.handoff.deliver_once();
         if tokio::time::timeout(DELIVER_TIMEOUT, delivering).await != Ok(true) {
             tracing::warn!("leaving the cluster with undelivered hints for live members");
+        }
+        if self.shards.own_paths().len() > 1 {
+            // It stays an owner, so it stays a member.
+            tokio::time::timeout(LEAVE_TIMEOUT, self.parts.detector.leave()).await.ok();
+            return;
         }
         if self.members.view().has_joined() && self.replica.is_full() {
             // If it left, it would need everything written meanwhile before it counts again, and it
@@ -470,6 +490,7 @@ impl Node {
     pub fn abandon(&self) {
         self.lifecycle.advance(LifecycleStage::Stopping);
         self.tasks.abandon();
+        self.parts.consensus.stop();
     }
 
     /// Closes the connections to the peers and the log, while the hooks finish their work. This is the

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::ports::{
-    Clock, FailureDetector, Hook, MetadataStore, OpLog, PeerTransport, Quarantine, Store,
+    Clock, Consensus, FailureDetector, Hook, MetadataStore, OpLog, PeerTransport, Quarantine, Store,
 };
 
 /// The adapters of a node.
@@ -16,6 +16,8 @@ pub struct NodeParts {
     pub transport: Arc<dyn PeerTransport>,
     /// Knows which members are up.
     pub detector: Arc<dyn FailureDetector>,
+    /// Agrees with other nodes on the layout. Unused with `copies: all`.
+    pub consensus: Arc<dyn Consensus>,
     /// The identity of this node, and the members it knows.
     pub metadata: Arc<dyn MetadataStore>,
     /// Keeps entries that must not come back.

@@ -7,11 +7,11 @@ use async_trait::async_trait;
 
 use crate::app::clock::node_clock::NodeClock;
 use crate::app::joining::announcer::Announcer;
+use crate::app::layout::shards::Shards;
 use crate::app::replica::keyspace::Keyspace;
 use crate::app::replica::replica::Replica;
 use crate::app::replica::slow_calls::SlowCalls;
 use crate::app::runtime::store_scans::StoreScans;
-use crate::app::write::write_path::WritePath;
 use crate::domain::{
     Bucket, BucketSet, ClockReading, Digest, DigestLevel, Key, KeyList, KeyState, KeyedEntry,
     LATE_NS, NodeId, Phase, ReadTarget, Summary, TraceContext,
@@ -40,7 +40,7 @@ pub(crate) struct PeerService {
     pub(crate) announcer: Arc<Announcer>,
     pub(crate) detector: Arc<dyn FailureDetector>,
     pub(crate) clock: Arc<NodeClock>,
-    pub(crate) writes: Arc<WritePath>,
+    pub(crate) shards: Arc<Shards>,
     pub(crate) scans: StoreScans,
     pub(crate) slow_calls: SlowCalls,
 }
@@ -64,18 +64,20 @@ impl ReplicaApi for PeerService {
         trace: Option<TraceContext>,
     ) -> Result<KeyState, NotJoined> {
         self.slow_calls.note_read(caller, trace);
-        match self.announcer.members.view().me().phase {
-            Phase::Joined => Ok(self.replica.view(target)),
-            Phase::Joining | Phase::Left => Err(NotJoined),
-        }
+        let members = &self.announcer.members;
+        let counts = members.view().has_joined()
+            && members.ownership().serves_key(caller.shard, target.key());
+        counts.then(|| self.replica.view(target)).ok_or(NotJoined)
     }
 
     fn receive(&self, packet: Packet) {
-        self.writes.receive(packet);
+        self.shards.receive(packet);
     }
 
     fn closed(&self, peer: NodeId) {
-        self.writes.step_role(|role, situation| role.closed(situation, peer));
+        for path in self.shards.own_paths() {
+            path.step_role(|role, situation| role.closed(situation, peer));
+        }
     }
 
     fn digest(&self) -> Digest {

@@ -37,7 +37,11 @@ impl Coordinator {
             events: self.replica.store().events(),
             databases: self.replica.store().databases(),
             lookups: self.writes.memory.lookups(),
-            evicted: self.evicted(),
+            evicted: self.evicted() + self.writes.memory.evicted(),
+            partitions_short: self.shards.partitions_with_fewer_than(self.members.layout().copies),
+            partitions_down: self.shards.partitions_with_fewer_than(1),
+            forwarded: self.writes.mail.forwarded.load(std::sync::atomic::Ordering::Relaxed),
+            moved_bytes: self.anti_entropy.counts().bytes_moved,
             delayed_writes: self.writes.memory.delayed(),
             log: self.log.stats(),
             read_repairs: self.repair.repaired(),
@@ -53,7 +57,7 @@ impl Coordinator {
             horizon_age: self.replica.horizon_age(),
             hook_drops,
             hook_panics,
-            queued_writes: self.writes.queued() as u64,
+            queued_writes: self.shards.own_paths().iter().map(|it| it.queued() as u64).sum(),
             peer_connections: self.live.peer_connections(),
             reloads: self.live.counts(),
             deliveries: self.hooks.deliveries(),
@@ -72,8 +76,7 @@ impl Coordinator {
             let (lag, peer_states) = (self.lags.of(member.id, state), self.members.peer_states());
             let is_up = !matches!(state, MemberState::Down | MemberState::Left);
             // What it held when it was last heard of says nothing now.
-            let calls =
-                self.transport.stats(member.id).and(&self.writes.state.outbox.stats(member.id));
+            let calls = self.transport.stats(member.id).and(&self.shards.commit_stats(member.id));
             MemberStatus {
                 member: member.clone(),
                 state,

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::Key;
 
 /// A key or a member that has changed.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct ChangedKey {
     /// The key or the member.
     pub key: Key,

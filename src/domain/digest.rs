@@ -23,6 +23,7 @@ use std::ops::RangeInclusive;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::data::Cell;
+use super::layout::PartitionSet;
 use super::{Entry, Key, PARTITIONS, Partition, ShareId};
 
 /// The number of buckets: 2^16, by the top bits of the key's hash.
@@ -60,6 +61,16 @@ impl KeyHash {
     /// The hash of the key with these bytes.
     pub fn of_bytes(key: &[u8]) -> Self {
         Self::within(Partition::of(key), xxh3_64(key))
+            .apart(key.starts_with(super::internal_key::PREFIX))
+    }
+
+    /// The first bucket has the [internal keys](super::InternalKey) and no others, so that all nodes can compare them.
+    const fn apart(self, is_internal: bool) -> Self {
+        match self.bucket() {
+            _ if is_internal => Self(self.0 & u64::MAX >> 16),
+            Bucket::INTERNAL => Self(self.0 | 1 << 48),
+            _ => self,
+        }
     }
 
     /// The hash of a part of the key with this hash.
@@ -69,7 +80,9 @@ impl KeyHash {
             let id = u128::from(node.as_u64()) << 64 | u128::from(begun.as_nanos());
             hash = Some(xxh3_64_with_seed(&id.to_le_bytes(), hash.unwrap_or(!self.0)));
         }
-        hash.map_or(self, |hash| Self::within(self.partition(), hash))
+        hash.map_or(self, |hash| {
+            Self::within(self.partition(), hash).apart(self.bucket() == Bucket::INTERNAL)
+        })
     }
 
     /// The hash in this partition that goes on with the highest bits of `rest`.
@@ -123,6 +136,9 @@ impl Bucket {
         let first = (self.0 as u64) << 48;
         KeyHash(first)..=KeyHash(first | u64::MAX >> 16)
     }
+
+    /// The bucket of the internal keys.
+    pub const INTERNAL: Self = Self(0);
 
     /// The last bucket.
     pub const LAST: Self = Self(u16::MAX);
@@ -282,14 +298,32 @@ impl BucketSet {
         Self(vec![u64::MAX; WORDS].into(), BTreeMap::new())
     }
 
-    /// The buckets of these groups whose digests differ. `ours` contains the digests of all buckets, `theirs`
-    /// only those of these groups, one group after the other. A missing digest counts as 0.
+    /// The buckets with the keys of clients in these partitions.
+    pub fn of(partitions: &PartitionSet) -> Self {
+        let mut set = Self::none();
+        for first in partitions.iter().map(|it| it.index() * PARTITION_BUCKETS) {
+            if let Some(word) = set.0.get_mut(first / 64) {
+                *word |= ((1 << PARTITION_BUCKETS) - 1 - u64::from(first == 0)) << (first % 64);
+            }
+        }
+        set
+    }
+
+    /// Whether any bucket of a group is in the set.
+    pub fn has_any_of(&self, group: Group) -> bool {
+        let first = u16::from(group.0) << 8;
+        self.has_any(&(Bucket(first)..=Bucket(first | 0xff)))
+    }
+
+    /// The buckets of these groups whose digests differ. Both lists have the digests of these groups, one after the other.
     pub fn differing(groups: &[Group], ours: &[u64], theirs: &[u64]) -> Self {
         let mut set = Self::none();
-        for (group, theirs) in groups.iter().zip(theirs.chunks(GROUP_BUCKETS)) {
-            for (place, bucket) in group.buckets().enumerate() {
-                let at = |table: &[u64], place| table.get(place).copied().unwrap_or(0);
-                if at(ours, bucket) != at(theirs, place)
+        let both = ours.chunks(GROUP_BUCKETS).zip(theirs.chunks(GROUP_BUCKETS));
+        for (group, (ours, theirs)) in
+            groups.iter().zip(both).filter(|(_, (ours, theirs))| ours != theirs)
+        {
+            for (bucket, (ours, theirs)) in group.buckets().zip(ours.iter().zip(theirs)) {
+                if ours != theirs
                     && let Ok(number) = u16::try_from(bucket)
                 {
                     set.insert(Bucket(number));
@@ -339,10 +373,18 @@ impl BucketSet {
         self.contains(hash.bucket()) && self.1.get(&hash.partition()).is_none_or(has_slice)
     }
 
-    /// The partitions with buckets in the set, as few ranges of hashes, in order.
+    /// The partitions with buckets in the set, in order.
+    pub fn each_partition(&self) -> impl Iterator<Item = Partition> {
+        const IN_WORD: u32 = u64::BITS >> (u16::BITS - Partition::BITS);
+        let words = (0..).zip(&self.0).filter(|(_, word)| **word != 0);
+        let near = words.flat_map(|(place, _)| place * IN_WORD..(place + 1) * IN_WORD);
+        near.filter_map(Partition::new).filter(|it| self.has_any(&Bucket::all_of(*it)))
+    }
+
+    /// The same as few ranges of hashes, in order.
     pub fn partitions(&self) -> Vec<RangeInclusive<KeyHash>> {
         let mut ranges: Vec<RangeInclusive<KeyHash>> = Vec::new();
-        for partition in Partition::all().filter(|it| self.has_any(&Bucket::all_of(*it))) {
+        for partition in self.each_partition() {
             let (first, last) = KeyHash::all_of(partition).into_inner();
             let before = ranges.pop_if(|before| before.end().0 + 1 == first.0);
             ranges.push(before.map_or(first, |before| *before.start())..=last);
@@ -352,7 +394,9 @@ impl BucketSet {
 
     /// The buckets in the set, in order.
     pub fn iter(&self) -> impl Iterator<Item = Bucket> {
-        (0..=u16::MAX).map(Bucket).filter(|bucket| self.contains(*bucket))
+        let near =
+            self.each_partition().map(Bucket::all_of).flat_map(|it| it.start().0..=it.end().0);
+        near.map(Bucket).filter(|bucket| self.contains(*bucket))
     }
 
     /// Whether any of these consecutive buckets is in the set.
@@ -499,7 +543,7 @@ mod tests {
         assert_eq!(groups, [Group::new(0), Group::new(156), Group::new(255)]);
         let level = DigestLevel::BucketsOf(groups.clone());
         assert_eq!(level.of(&theirs).len(), level.len());
-        let set = BucketSet::differing(&groups, &ours, &level.of(&theirs));
+        let set = BucketSet::differing(&groups, &level.of(&ours), &level.of(&theirs));
         assert_eq!(set.len(), 3);
         assert!([7, 40_000, 65_535].iter().all(|number| set.contains(Bucket::new(*number))));
     }

@@ -20,7 +20,7 @@ pub enum Part {
 
 /// The content of a version. The order only decides ties: a tombstone is larger than all values, because a removed
 /// key must stay removed.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub enum Content {
     /// The key has this value or this lifetime.
     Live(Value),
@@ -31,7 +31,7 @@ pub enum Content {
 }
 
 /// One version of a key.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct Entry {
     /// Decides which entry stays. Compared first.
     pub version: Version,
@@ -157,7 +157,7 @@ pub fn effective_time(key: &Key, entry: &Entry) -> Timestamp {
 }
 
 /// An entry with its key, as sent between nodes and written to the log.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct KeyedEntry {
     /// The key.
     pub key: Key,

@@ -16,13 +16,24 @@ use super::{Key, KeyHash};
 const END: u64 = 1 << 48;
 
 /// A page ends after it has examined this many entries, even if it is not full. That takes about 5 ms.
-const PAGE_BUDGET: usize = 50_000;
+pub const PAGE_BUDGET: usize = 50_000;
 
 /// A page that is hard to fill takes larger and larger steps, up to this many keys. So it ends close to its budget.
 const MAX_STEP: usize = 4_096;
 
 /// A place in the order of a listing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Default,
+    serde::Serialize,
+    serde::Deserialize,
+)]
 pub struct Cursor(u64);
 
 impl Cursor {
@@ -64,7 +75,7 @@ impl FromStr for Cursor {
 pub struct InvalidCursor;
 
 /// Some keys of a listing.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct KeyPage {
     /// The keys, in order. There may be none although more follow.
     pub keys: Vec<Key>,
@@ -118,7 +129,7 @@ impl KeyPage {
     }
 
     /// Leaves the keys beyond the limit to the next page. Keys at one place stay together.
-    fn truncate(&mut self, limit: usize) {
+    pub fn truncate(&mut self, limit: usize) {
         let place = |key: &Key| Cursor::of(KeyHash::of(key));
         let last = self.keys.get(limit.saturating_sub(1)).map(place);
         let beyond = self.keys.iter().enumerate().skip(limit);

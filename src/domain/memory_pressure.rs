@@ -34,7 +34,9 @@ pub struct MemoryUse {
 }
 
 /// How much of its room the garbage takes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub enum Pressure {
     /// Less than a third.
     None,

@@ -32,6 +32,7 @@ mod key;
 mod key_filter;
 mod key_list;
 mod key_state;
+pub mod layout;
 mod listing;
 mod log_rate_limiter;
 mod members;
@@ -43,6 +44,7 @@ mod quorum;
 mod read_quorum;
 mod restart;
 mod seeds;
+mod serialized;
 mod shared_bytes;
 mod start;
 mod stopping;
@@ -93,7 +95,7 @@ pub use key::{InvalidKey, Key, MAX_KEY_BYTES, MAX_MEMBER_BYTES, MAX_STORED_KEY_B
 pub use key_filter::KeyFilter;
 pub use key_list::KeyList;
 pub use key_state::KeyState;
-pub use listing::{Cursor, InvalidCursor, KeyPage};
+pub use listing::{Cursor, InvalidCursor, KeyPage, PAGE_BUDGET};
 pub use log_rate_limiter::LogRateLimiter;
 pub use members::{
     FORGOTTEN_AHEAD, Liveness, Member, MemberState, MemberView, Phase, RecordChange,

@@ -22,9 +22,17 @@ impl Partition {
     /// The number of bits in the number of a partition.
     pub const BITS: u32 = 12;
 
+    /// How many slots each has.
+    pub const SLOTS: u16 = SLOTS >> Self::BITS;
+
     /// The partition of the key with these bytes.
     pub fn of(key: &[u8]) -> Self {
-        Self(slot(key) / (SLOTS >> Self::BITS))
+        Self::of_slot(slot(key))
+    }
+
+    /// The partition with this [`slot`].
+    pub const fn of_slot(slot: u16) -> Self {
+        Self(slot % SLOTS / Self::SLOTS)
     }
 
     /// The partition with this number, if there is one.

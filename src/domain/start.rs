@@ -97,6 +97,15 @@ impl Start {
         self == Self::Bootstrap || (self.has_the_data(me, round) && round.is_reached())
     }
 
+    /// Whether a node also has the data of one of its shards. It has compared itself with so many `joined` ones of the `others`
+    /// that own it, and so many are `missing`.
+    pub fn has_shard(self, others: usize, joined: usize, missing: usize) -> bool {
+        let lost = usize::from(self == Self::Rejoin);
+        matches!(self, Self::Bootstrap | Self::Resume)
+            || missing == 0
+            || joined >= (others + lost).div_ceil(2)
+    }
+
     fn has_the_data(self, me: NodeId, round: &RoundSummary) -> bool {
         let answered = &round.answered;
         let may_lack = self.may_lack_data(round);

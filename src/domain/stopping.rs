@@ -7,6 +7,7 @@
 
 use std::fmt;
 
+use super::layout::{Layout, Shard};
 use super::{MemberState, NodeId, Phase, QuorumSpec};
 
 /// What a node knows when it is asked whether it may stop.
@@ -60,6 +61,13 @@ pub enum StopRisk {
         /// The member.
         member: NodeId,
     },
+    /// Too few other owners of some partitions are up and in sync.
+    Partitions {
+        /// How many partitions.
+        count: usize,
+    },
+    /// Partitions move to or from this node.
+    Moving,
     /// Too few members would be up for a configured quorum.
     Quorum {
         /// Whether it is the read or the write quorum.
@@ -83,6 +91,23 @@ pub enum QuorumKind {
 }
 
 impl StopCheck {
+    /// The further reasons of a node in a partitioned cluster. It stays an owner, so its quorums do not shrink.
+    pub fn shard_risks(&self, layout: &Layout, me: NodeId) -> Vec<StopRisk> {
+        let is_short = |shard: &&Shard| {
+            let up =
+                self.others.iter().filter(|it| it.in_sync && shard.owners.contains(&it.id)).count();
+            let is_met = |quorum: QuorumSpec| quorum.among(shard.owners.len()).is_met_by(up);
+            shard.owners.contains(&me) && !(is_met(self.read_quorum) && is_met(self.write_quorum))
+        };
+        let count = layout.shards().values().filter(is_short).map(|it| it.partitions.len()).sum();
+        let is_moving = layout
+            .moves()
+            .iter()
+            .any(|it| layout.is_owner(me, it.from) || layout.is_owner(me, it.to));
+        let short = (count > 0).then_some(StopRisk::Partitions { count });
+        short.into_iter().chain(is_moving.then_some(StopRisk::Moving)).collect()
+    }
+
     /// All reasons not to stop. Empty if a stop is safe.
     pub fn risks(&self) -> Vec<StopRisk> {
         let members: Vec<_> = self.others.iter().filter(|m| m.phase != Phase::Left).collect();
@@ -137,7 +162,9 @@ impl fmt::Display for StopRisk {
                 f,
                 "Member {member} is up but may not have the same data as this node. If this node stops, clients may read older values there."
             ),
-            Self::Quorum { of, spec, needed, up } => {
+            Self::Partitions { count } => write!(f, "Too few other owners of {count} partitions are up and in sync. If this node stops, requests for their keys may fail."),
+Self::Moving => f.write_str("Partitions are moving to or from this node. If it stops, that takes longer."),
+Self::Quorum { of, spec, needed, up } => {
                 let kind = match of {
                     QuorumKind::Read => "read",
                     QuorumKind::Write => "write",

@@ -6,6 +6,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
+use super::LayoutApi;
+use crate::domain::layout::{Layout, ShardId};
 use crate::domain::{
     Access, CannotForget, Forgotten, Home, InternalKey, Key, KeyPage, Member, NodeId, QuorumSpec,
     Record, StopRisk, Timestamp, TraceContext, Value,
@@ -65,9 +67,13 @@ pub trait ClientApi: Send + Sync + 'static {
     async fn remove(&self, key: Key, options: RequestOptions) -> Result<Answer, ClientError>;
 
     /// Some live keys, in the order of a listing: the same on every node, and not that of their text. Lists what this
-    /// node holds. If the keys are rare among many, a page may be short or empty although more follow: see
+    /// node holds, or in a partitioned cluster, one owner of each partition.
+    /// If the keys are rare among many, a page may be short or empty although more follow: see
     /// [`KeyPage::fill`].
     async fn list(&self, listing: Listing) -> Result<KeyPage, ClientError>;
+
+    /// The number of keys that a listing with this prefix has. Takes at most ten seconds.
+    async fn count(&self, prefix: Vec<u8>) -> Result<u64, ClientError>;
 
     /// Runs a program at the home node.
     async fn run(
@@ -87,12 +93,26 @@ pub trait ClientApi: Send + Sync + 'static {
     /// The live keys with this prefix, as this node holds them at one moment. Writes do not wait for it. It has no part of a commit,
     /// and it has the earlier commits of a home node that answers. Hooks see a read of each key. Cancel safe.
     ///
+    /// In a partitioned cluster, this holds for each partition, at one of its owners. No partition is left out.
+    ///
     /// # Errors
     /// [`ClientError::Overloaded`] while four other snapshots are in use, [`ClientError::Vetoed`], and others.
     async fn snapshot(&self, prefix: Vec<u8>) -> Result<Snapshot, ClientError>;
 
+    /// The same for all keys. As with a [`backup`](Self::backup), hooks are not asked.
+    async fn snapshot_for_backup(&self) -> Result<Snapshot, ClientError>;
+
     /// The home node, if this node hears one.
     fn home(&self) -> Option<Home>;
+
+    /// The layout that this node knows.
+    fn layout(&self) -> Arc<Layout>;
+
+    /// The home node of a shard. If this node is no owner, or hears none, it is a guess.
+    fn home_of(&self, shard: ShardId) -> Option<NodeId>;
+
+    /// Shows and changes the layout.
+    fn layout_api(&self) -> Arc<dyn LayoutApi>;
 
     /// Waits until this many other members hold all that the home node has committed. Returns how many do.
     async fn wait_for_copies(
@@ -116,11 +136,14 @@ pub trait ClientApi: Send + Sync + 'static {
     /// 250 ms. A member that has let that time pass is not waited for until it answers again.
     async fn ask_all(&self, question: Bytes) -> Vec<Bytes>;
 
+    /// The sum of [`Programs::cross_slot`](super::Programs::cross_slot) over the members that answer, the most frequent first.
+    async fn cross_slot(&self) -> Vec<super::CrossSlot>;
+
     /// Waits until one of these keys exists. The clients of all nodes that wait for a key are woken one after
     /// the other, the first one first. A member stands for [something in a stream](crate::domain::data::stream::Awaited).
     fn wait_for_change(&self, keys: Vec<Key>) -> Box<dyn ChangeWaiter>;
 
-    /// Changes of keys on this node, from any source.
+    /// Changes of keys, as this node applies them, or in a partitioned cluster, one owner of each partition.
     async fn watch(&self, watch: Watch) -> Result<Box<dyn ChangeStream>, ClientError>;
 
     /// What each member holds of a key, this node first. Waits for the members that are up, at most for the timeout.
@@ -173,7 +196,8 @@ pub trait ClientApi: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`ClientError::NotReady`] when the node does not have its data, [`ClientError::Overloaded`] when a
-    /// backup is already running, [`ClientError::NoBackups`], and others.
+    /// backup is already running, [`ClientError::NoBackups`], and others. [`ClientError::SpansShards`] in a partitioned
+    /// cluster, where no log has all data: use [`snapshot_for_backup`](Self::snapshot_for_backup).
     async fn backup(&self) -> Result<Box<dyn BackupStream>, ClientError>;
 
     /// The settings that this node runs with and where they come from, as a JSON object without secrets. `None` if the
@@ -196,10 +220,47 @@ pub struct Snapshot {
     pub now: Timestamp,
     /// The keys that lived then.
     pub records: Vec<Record>,
+    /// In a partitioned cluster, the keys come from here instead, each with the time of its snapshot. It blocks while they are
+    /// fetched, so it needs a thread of its own. After an error, the export is incomplete.
+    pub fetched: Box<dyn Iterator<Item = Result<(Timestamp, Record), ClientError>> + Send>,
+    /// About all its keys.
+    pub totals: SnapshotTotals,
     /// The code of the libraries of functions. Only a snapshot of all keys has them.
     pub libraries: Vec<Vec<u8>>,
     /// The snapshot counts as in use until this is dropped.
     pub turn: Box<dyn Send>,
+}
+
+/// What an export has to know before its first key.
+#[derive(Debug, Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
+pub struct SnapshotTotals {
+    /// The number of keys.
+    pub keys: u64,
+    /// The memory that they take, in bytes.
+    pub memory_bytes: u64,
+    /// Whether any field of a hash expires.
+    pub has_expiring_fields: bool,
+}
+
+impl SnapshotTotals {
+    /// The totals of these keys.
+    pub fn of(records: &[Record], now: Timestamp) -> Self {
+        Self {
+            keys: records.len() as u64,
+            memory_bytes: records.iter().map(Record::memory_bytes).sum(),
+            has_expiring_fields: records.iter().any(|it| it.first_field_expiry(now).is_some()),
+        }
+    }
+
+    /// Those of two snapshots together.
+    #[must_use]
+    pub const fn and(self, other: Self) -> Self {
+        Self {
+            keys: self.keys.saturating_add(other.keys),
+            memory_bytes: self.memory_bytes.saturating_add(other.memory_bytes),
+            has_expiring_fields: self.has_expiring_fields || other.has_expiring_fields,
+        }
+    }
 }
 
 /// What a client may set for one request.
@@ -361,6 +422,15 @@ pub enum ClientError {
         "no home node with enough members answers; nothing was changed; check the cluster with `lally cluster`"
     )]
     NoHomeNode,
+    /// No owner of the partition answers. Retry later.
+    #[error(
+        "no owner of this partition answers; nothing was changed; check the cluster with `lally layout`"
+    )]
+    NoOwner,
+    /// The keys of a program are in several shards, perhaps because some have just moved. Divide it by the present
+    /// [layout](ClientApi::layout).
+    #[error("the keys are on different nodes; nothing was changed")]
+    SpansShards,
     /// The node is stopping. Retry at another node.
     #[error("the node is shutting down")]
     ShuttingDown,

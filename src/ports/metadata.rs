@@ -1,7 +1,12 @@
 //! The `MetadataStore` port: what a node remembers of itself and the other members across restarts.
 
-use async_trait::async_trait;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use crate::domain::layout::{Layout, ShardId};
 use crate::domain::{Member, NodeId, Phase};
 
 /// Stores a [`NodeMetadata`].
@@ -36,6 +41,19 @@ pub struct NodeMetadata {
     pub members: Vec<Member>,
     /// Those of them that are [about to replace](crate::domain::MemberView::replacements) another one.
     pub replacements: Vec<NodeId>,
+    /// What it knows of partitions.
+    pub layout: LayoutMetadata,
+}
+
+/// What a node of a partitioned cluster remembers. With `copies: all`, it is the default.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct LayoutMetadata {
+    /// The latest layout that it knows.
+    pub layout: Arc<Layout>,
+    /// [`NodeMetadata::term`] for its other shards.
+    pub terms: BTreeMap<ShardId, u64>,
+    /// Its state as a voter.
+    pub consensus: Bytes,
 }
 
 /// The metadata could not be read or written. The saved metadata is unchanged.

@@ -13,8 +13,10 @@ mod authenticator;
 mod client;
 mod clock;
 mod command;
+mod consensus;
 mod detector;
 mod hook;
+mod layout;
 mod log;
 mod log_level;
 mod metadata;
@@ -33,23 +35,26 @@ mod watch;
 pub use authenticator::Authenticator;
 pub use client::{
     Answer, ClientApi, ClientError, Consistency, CopyState, ExpiryCondition, FailoverError,
-    ForgetError, KeyCopy, NoLogLevel, RequestOptions, Snapshot, Verdict, WaitTimes,
+    ForgetError, KeyCopy, NoLogLevel, RequestOptions, Snapshot, SnapshotTotals, Verdict, WaitTimes,
 };
 pub use clock::Clock;
 pub use command::{Command, CommandResult, HookReport, Lookups, Refusal, WriteCondition};
+pub use consensus::{Consensus, ConsensusError, ConsensusHost};
 pub use detector::{FailureDetector, LivenessChange};
 pub use hook::{CallerHooks, DeliveryStats, Effect, Hook, OpKind, Operation, Origin, Veto};
+pub use layout::{LayoutApi, LayoutChange, LayoutError, LayoutStatus, NodeLayoutStatus};
 pub use log::{
     BackupStream, Compacted, LogError, LogRecord, LogStats, OpLog, ReplayVisitor, Replayed,
     SnapshotEntries, SnapshotSource, SyncTimes,
 };
 pub use log_level::{InvalidLogLevel, LogLevel};
-pub use metadata::{MetadataError, MetadataStore, NodeMetadata};
+pub use metadata::{LayoutMetadata, MetadataError, MetadataStore, NodeMetadata};
 pub use packet::{
     Ack, Call, Commit, Exception, Lane, LineMessage, Message, Packet, Relay, Request, Response,
+    Service,
 };
 pub use peer_stats::{ConnectionStats, Holdings, PeerStats, ReplyTimes};
-pub use program::{Invalidation, Program, ProgramAnswer, Programs, Transaction};
+pub use program::{CrossSlot, Invalidation, Program, ProgramAnswer, Programs, Reach, Transaction};
 pub use quarantine::{Quarantine, QuarantineError};
 pub use replica::{
     ApplyContext, ApplyError, Caller, Certification, EntryChunk, EntryStream, MAX_FETCHED,

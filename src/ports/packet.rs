@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::domain::layout::ShardId;
 use crate::domain::{
     Key, KeyedEntry, NodeId, Position, QuorumSpec, RoleMessage, Timestamp, TraceContext,
 };
@@ -18,6 +19,10 @@ pub struct Packet {
     pub from: NodeId,
     /// Tells the processes of that node apart.
     pub life: u64,
+    /// The shard that it is about. Each has its own terms, commits and requests.
+    pub shard: ShardId,
+    /// The version of the sender's layout.
+    pub layout: u64,
     /// The stream on which it travels.
     pub lane: Lane,
     /// Whether it passes through a third node.
@@ -82,6 +87,16 @@ pub enum Message {
     Line(u64, LineMessage),
     /// To the home node, which evicts: clients of the sender have read these keys.
     Read(Vec<Key>),
+    /// To nodes that are no owners: the home node, and the one before it if that has failed.
+    Home(NodeId, Option<NodeId>),
+    /// The sender stops. Requests should go to other owners.
+    Stopping,
+    /// The sender has a new layout.
+    Layout,
+    /// To the home node: the sender needs so many bytes evicted.
+    Evict(u64),
+    /// To the other owners: the sender has reached this `max_memory`.
+    Full(u64),
 }
 
 /// What some commands have written.
@@ -108,6 +123,10 @@ pub struct Ack {
     pub last: Position,
     /// If the sender follows the receiver as its home node, and holds all that it has committed up to `last`: the term. Else 0.
     pub in_sync_term: u64,
+    /// That includes the partitions which the shard had [gained](crate::domain::layout::Shard::gained) in this version.
+    pub gained: u64,
+    /// The sender does not count for commands that began with a layout before this version.
+    pub sealed: u64,
     /// How long the acknowledgement was held back.
     pub delay: Duration,
     /// The entries that were not simply applied.
@@ -138,12 +157,64 @@ pub enum Request {
     Remembered,
     /// Give the role to this member, or to any.
     Failover(Option<NodeId>),
+    /// A question for a service. The response has one text.
+    Serve(Service, Bytes),
+}
+
+/// A part of a node that answers questions of other nodes in a partitioned cluster. Each defines its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Service {
+    /// Sends the layout.
+    Layout,
+    /// Takes a layout, and drains or seals a shard.
+    Align,
+    /// Compares the data with the other owners, for a horizon.
+    Compare,
+    /// Takes note that a member has tombstones.
+    Garbage,
+    /// Tells a value from a collection.
+    KeyType,
+    /// Sends the keys that have changed, for the caches of clients.
+    StaleKeys,
+    /// Sends the counts of [`CrossSlot`](super::CrossSlot).
+    CrossSlot,
+    /// Sends a [`NodeReport`](crate::domain::layout::NodeReport).
+    Report,
+    /// Raft.
+    Consensus,
+    /// Changes the layout for an operator.
+    Control,
+    /// Lists and counts keys.
+    Keys,
+    /// Sends changes of keys.
+    Watch,
+    /// Sends the data of partitions.
+    Export,
+}
+
+impl Service {
+    /// All of them, in the order of their numbers in messages.
+    pub const ALL: &[Self] = &[
+        Self::Layout,
+        Self::Align,
+        Self::Compare,
+        Self::Garbage,
+        Self::KeyType,
+        Self::StaleKeys,
+        Self::CrossSlot,
+        Self::Report,
+        Self::Consensus,
+        Self::Control,
+        Self::Keys,
+        Self::Watch,
+        Self::Export,
+    ];
 }
 
 /// A command for the home node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// It is only run in this term.
+    /// It is only run in this term. 0 if the sender is no owner: then the receiver routes it.
     pub term: u64,
     /// The command. A program is [encoded](super::Program::encode).
     pub command: Command<Bytes>,

@@ -5,16 +5,18 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::domain::data::stream::StreamWriter;
 use crate::domain::data::{PageWrite, Unpacked};
+use crate::domain::layout::{PartitionSet, ShardId};
 use crate::domain::{
     Access, Cursor, EventClass, Events, Found, Key, KeyPage, KeyType, OpKind, Record, Timestamp,
     Value, Version,
 };
 
-use super::{ClientError, Listing, Verdict, WaitTimes};
+use super::{ClientError, Listing, RequestOptions, Verdict, WaitTimes};
 
 /// Reads and writes that happen at one moment.
 pub trait Program: Send + Sync + 'static {
@@ -41,17 +43,57 @@ pub trait Program: Send + Sync + 'static {
         false
     }
 
+    /// Where it has to run, if the cluster is [partitioned](crate::domain::layout::Layout::is_partitioned). It must use no other
+    /// keys, except that it may read [internal](crate::domain::InternalKey) ones.
+    fn reach(&self) -> Reach {
+        Reach::NoKeys
+    }
+
     /// The program as bytes for another node (see [`Programs::decode`]).
     fn encode(&self) -> Bytes;
 }
 
+/// What a program uses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reach {
+    /// No keys of clients. It runs in the shard of all members.
+    NoKeys,
+    /// Keys in these partitions. Listings and counts only cover these. Unless they are in one shard, it fails with
+    /// [`ClientError::SpansShards`].
+    Keys(PartitionSet),
+    /// It changes what every node holds, as a flush does. Its writes are later than all earlier ones on the members that are up, and
+    /// these have applied its writes and messages when it returns.
+    AllNodes,
+}
+
+/// How often clients have used a command in a way that a partitioned cluster refuses.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct CrossSlot {
+    /// Its name, in lower case. A transaction counts as `exec`.
+    pub command: String,
+    /// The number of calls.
+    pub count: u64,
+    /// An example, for people.
+    pub keys: [String; 2],
+}
+
 /// What an adapter with programs offers to the node.
+#[async_trait]
 pub trait Programs: Send + Sync + 'static {
     /// The program that another node has [encoded](Program::encode). `None` if these bytes are none.
     fn decode(&self, program: &Bytes) -> Option<Arc<dyn Program>>;
 
-    /// The program for one request of an import. `None` if the steps are invalid.
-    fn import(&self, steps: &Bytes, access: Access) -> Option<Arc<dyn Program>>;
+    /// Runs one request of an import, as a program for each shard, with the options for that shard. `None` if the steps are invalid.
+    ///
+    /// # Errors
+    /// Those of [`ClientApi::run`](super::ClientApi::run). The request can be repeated then.
+    async fn import(
+        &self,
+        steps: &Bytes,
+        access: Access,
+        api: &dyn super::ClientApi,
+        options: &(dyn Fn(ShardId) -> RequestOptions + Sync),
+    ) -> Result<Option<ProgramAnswer>, ClientError>;
 
     /// The code of the libraries in the record of [`InternalKey::Functions`](crate::domain::InternalKey::Functions).
     fn libraries(&self, record: &Record, now: Timestamp) -> Vec<Vec<u8>>;
@@ -64,6 +106,9 @@ pub trait Programs: Send + Sync + 'static {
 
     /// Answers a question of another node (see [`ClientApi::ask_all`](super::ClientApi::ask_all)). Must not block.
     fn answer(&self, question: &Bytes) -> Bytes;
+
+    /// What this node has counted since it started, while the cluster was not partitioned.
+    fn cross_slot(&self) -> Vec<CrossSlot>;
 
     /// The message for a keyspace event, for the channels that are turned on.
     fn event_message(&self, events: Events, name: &str, key: &Key) -> Bytes;
@@ -97,6 +142,9 @@ pub trait Transaction {
 
     /// The time at which all of it happens.
     fn now(&self) -> Timestamp;
+
+    /// Whether the cluster is partitioned. Then the program has to keep within its [reach](Program::reach).
+    fn is_partitioned(&self) -> bool;
 
     /// Whether any hook cares. If not, a program need not [declare](Self::declare) anything.
     fn has_hooks(&self) -> bool;

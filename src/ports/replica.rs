@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use crate::domain::layout::ShardId;
 use crate::domain::{
     Bucket, BucketSet, ClockDrift, ClockReading, Digest, DigestLevel, Entry, Key, KeyState,
     KeyedEntry, NodeId, ReadTarget, Summary, Timestamp, TraceContext, Version,
@@ -93,6 +94,8 @@ pub struct Caller {
     pub node: Option<NodeId>,
     /// The time from the arrival of the request to the call.
     pub waited: Duration,
+    /// For reads: the shard whose quorum the sender counts. A node only answers if it serves the key in that shard.
+    pub shard: ShardId,
 }
 
 /// Where writes to be [applied](ReplicaApi::apply) come from.
@@ -160,7 +163,7 @@ pub enum WriteReply {
 
 /// The node does not have its data yet, or has left, so its copy does not count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the node is joining or leaving, so its copy does not count")]
+#[error("the node is joining, leaving or no owner of the key, so its copy does not count")]
 pub struct NotJoined;
 
 /// Why a write was not applied.

@@ -97,6 +97,14 @@ pub struct NodeStats {
     pub evicted: u64,
     /// Requests that have waited for memory.
     pub delayed_writes: u64,
+    /// Partitions of which fewer owners are up than there should be copies.
+    pub partitions_short: u64,
+    /// Partitions of which no owner is up.
+    pub partitions_down: u64,
+    /// Requests of clients of this node that it has sent to another one. A pipeline counts once for each shard.
+    pub forwarded: u64,
+    /// Bytes of keys and values that this node has fetched in moves.
+    pub moved_bytes: u64,
     /// The log.
     pub log: LogStats,
     /// Entries sent to replicas that a read found to be behind.
@@ -159,4 +167,6 @@ pub struct ComparisonStats {
     pub entries_pushed: u64,
     /// Bytes of keys and values sent.
     pub bytes_pushed: u64,
+    /// Bytes of keys and values fetched in moves.
+    pub bytes_moved: u64,
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use crate::domain::layout::{LayoutId, ShardId};
 use crate::domain::{
     BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, Member, NodeId,
     ReadTarget, Summary, Timestamp, TraceContext,
@@ -152,12 +153,14 @@ pub struct PeerCall {
     pub timeout: Duration,
     /// The trace of the client's request, if it has one.
     pub trace: Option<TraceContext>,
+    /// For reads: see [`Caller::shard`](super::Caller::shard). It MUST reach the peer.
+    pub shard: ShardId,
 }
 
 impl From<Duration> for PeerCall {
     /// Without a trace.
     fn from(timeout: Duration) -> Self {
-        Self { timeout, trace: None }
+        Self { timeout, trace: None, shard: ShardId::EVERYONE }
     }
 }
 
@@ -218,6 +221,8 @@ pub struct Announcement {
     pub is_complete: bool,
     /// The memory limit of the sender, in bytes. 0 if it has none.
     pub max_memory: u64,
+    /// The layout of the sender.
+    pub layout: LayoutId,
 }
 
 /// Why two nodes do not belong together. Nothing was changed on either side. Retrying does not help until one

@@ -7,7 +7,7 @@ use crate::domain::{Cursor, Found, Key, Timestamp, Value};
 use super::Answer;
 
 /// A request for some of the keys.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Listing {
     /// Only keys that begin with these bytes.
     pub prefix: Vec<u8>,
@@ -60,7 +60,7 @@ pub enum WatchStart {
 }
 
 /// A change of a key, or of what the client knows.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Change {
     /// The client must forget all keys. Those that exist follow.
     Reset,
@@ -110,7 +110,7 @@ pub trait ChangeWaiter: Send + 'static {
 #[cfg_attr(test, mockall::automock)]
 #[async_trait]
 pub trait ChangeStream: Send + 'static {
-    /// The next changes; `None` when the node stops. Returns within about a second, even if there are none. Cancel
+    /// The next changes; `None` when the node stops, or a partition has no owner. Returns within about a second, even if there are none. Cancel
     /// safe: no change is lost.
     async fn next(&mut self) -> Option<Changes>;
 }

@@ -11,13 +11,14 @@ use std::path::{Path, PathBuf};
 
 const VAGUE_NAMES: [&str; 6] = ["utils", "helpers", "common", "misc", "types", "manager"];
 /// What the application layer must not know, whatever `Cargo.toml` offers.
-const TECHNOLOGIES: [&str; 12] = [
+const TECHNOLOGIES: [&str; 13] = [
     "axum",
     "axum_server",
     "clap",
     "figment",
     "foca",
     "hyper_util",
+    "openraft",
     "prost",
     "prometheus_client",
     "rustix",
@@ -229,12 +230,14 @@ fn may_name(module: &[String], name: &Name, in_tests: bool) -> bool {
             let krate = krate.as_str();
             match layer {
                 "domain" => {
-                    ["bytes", "crc", "thiserror", "triomphe", "wildmatch", "xxhash_rust"]
+                    ["bytes", "crc", "serde", "thiserror", "triomphe", "wildmatch", "xxhash_rust"]
                         .contains(&krate)
                         || in_tests && krate == "proptest"
                 }
                 // `#[cfg_attr(test, mockall::automock)]` stands above every trait.
-                "ports" => ["async_trait", "bytes", "mockall", "thiserror"].contains(&krate),
+                "ports" => {
+                    ["async_trait", "bytes", "mockall", "serde", "thiserror"].contains(&krate)
+                }
                 "app" => is_composition(part(1)) || !TECHNOLOGIES.contains(&krate),
                 _ => true,
             }

@@ -67,6 +67,7 @@ function Other({ member, status }: { member: OtherMember; status: Status }) {
           }}
         >
           <p>Only do this if it will never come back. It no longer counts for quorums, and the writes that it missed are no longer kept for it.</p>
+          {status.cluster!.copies && <p>Its partitions move to other nodes. Keys that only forgotten nodes hold are lost.</p>}
           <p>You are connected to {nameOf(status.cluster!.node)}. If that node is cut off from the others, all of them look down to it. Do not forget them then.</p>
         </Dialog>
       )}

@@ -2,7 +2,7 @@ import { useEffect, useState } from "preact/hooks";
 import { type OtherMember, type SlowRequest, call } from "../api";
 import { counted, duration, number, size } from "../bytes";
 import { Chart } from "../chart";
-import { health, trouble } from "../health";
+import { health, missingCopies, trouble } from "../health";
 import { CALLS, busiest, memory, value } from "../metrics";
 import { Banner, Boundary, HomeNode, MemberRole, State } from "../parts";
 import { type Status, useStatus } from "../status";
@@ -16,6 +16,7 @@ export function Overview() {
   const { cluster, metrics, points } = status;
   if (!cluster || !metrics) return <p>{status.problem ?? "Asking the node …"}</p>;
   const isDiskFull = value(metrics, "lally_log_disk_full") === 1;
+  const missing = missingCopies(value(metrics, "lally_partitions_down"), value(metrics, "lally_partitions_short"));
   const times = points.map((point) => point.time);
   // Reads and writes, and what else is in use.
   const used = CALLS.map((_, at) => at).filter((at) => at < 2 || points.some((point) => point.rates[at]! > 0));
@@ -27,7 +28,7 @@ export function Overview() {
         health={
           status.problem
             ? { level: "bad", sentence: "What you see is old, because this node does not answer." }
-            : health(cluster, status.notReady, memory(metrics), isDiskFull)
+            : health(cluster, status.notReady, memory(metrics), isDiskFull, missing)
         }
       />
       <Members status={status} />

@@ -20,7 +20,7 @@ interface Reply {
 
 const EXAMPLES: Record<string, unknown> = {
   key: "greeting", value: "hello", ttl_ms: 60_000, prefix: "user:", level: "info", id: "0000000000000000",
-  operations: [{ get: { key: "greeting" } }],
+  operations: [{ get: { key: "greeting" } }], action: "apply", dry_run: true,
 };
 
 /** Calls that do not end, or that are too long to show. */
@@ -34,7 +34,7 @@ function callsOf(description: any): Call[] {
       if (LEFT_OUT.includes(path)) continue;
       const reference = operation.requestBody?.content?.["application/json"]?.schema?.$ref;
       const schema = reference && description.components.schemas[reference.split("/").at(-1)];
-      const required: string[] = [...(schema?.required ?? []), ...(schema?.anyOf?.[0]?.required ?? [])];
+      const required: string[] = [...(schema?.required ?? []), ...(schema?.anyOf?.[0]?.required ?? []), ...Object.keys(schema?.oneOf?.[0]?.properties ?? {})];
       const names = required.length > 0 ? required : Object.keys(schema?.properties ?? {}).slice(0, 1);
       const body = schema ? JSON.stringify(Object.fromEntries(names.map((name) => [name, EXAMPLES[name] ?? ""])), null, 2) : null;
       const options = Object.keys(schema?.properties ?? {});

@@ -1,5 +1,15 @@
-# Every node holds all the data. Three survive the loss of one with majority quorums.
+# Three nodes survive the loss of one with majority quorums.
 replicas: 3
+
+# How many nodes hold each key: all, or a number (docs/scaling.md). It applies to a new cluster. For one that exists,
+# run `lally layout copies` first. With a number, reduce the replicas only with `helm upgrade`.
+copies: all
+
+# A label that both a pod and its machine have, such as topology.kubernetes.io/zone. Its value is the zone of the node.
+zoneLabel: ""
+
+# Environment variables for the job that empties pods before they go, such as LALLY_TOKEN and LALLY_CA.
+scaleDownEnv: []
 
 image:
   repository: lally
@@ -9,7 +19,7 @@ image:
   pullSecrets: []
 
 # Settings of the nodes by their keys in lally.yml; a list is a text with commas. The chart itself sets
-# bind, data_dir, advertise_addr, seed_node and the ports.
+# bind, data_dir, advertise_addr, seed_node, copies and the ports.
 config:
   read_quorum: majority
   write_quorum: majority

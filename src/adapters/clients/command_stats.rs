@@ -31,8 +31,16 @@ pub(crate) struct CommandCounts {
 impl CommandCounts {
     /// Counts a command that has ended, perhaps with this error. A client that has waited and tries again makes no new call.
     pub(crate) fn record(&self, took: Duration, error: Option<&str>, is_new: bool) {
-        const REJECTIONS: [&str; 6] =
-            ["ERR wrong number of arg", "ERR Can't execute", "OOM", "NOPERM", "NOAUTH", "LOADING"];
+        const REJECTIONS: [&str; 8] = [
+            "ERR wrong number of arg",
+            "ERR Can't execute",
+            "OOM",
+            "NOPERM",
+            "NOAUTH",
+            "LOADING",
+            "CROSSSLOT",
+            "MOVED",
+        ];
         if let Some(error) = error {
             if REJECTIONS.iter().any(|start| error.starts_with(start)) {
                 self.rejected.fetch_add(1, Ordering::Relaxed);

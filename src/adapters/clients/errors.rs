@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::domain::CannotForget;
-use crate::ports::{ClientError, FailoverError, ForgetError, Refusal};
+use crate::ports::{ClientError, FailoverError, ForgetError, LayoutError, Refusal};
 
 /// The `code` of an error response. The counters in `metrics` have the same order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +100,10 @@ impl ApiError {
 impl From<ClientError> for ApiError {
     fn from(error: ClientError) -> Self {
         let code = match &error {
-            ClientError::NotReady(_) | ClientError::NoHomeNode => Code::NotReady,
+            ClientError::NotReady(_)
+            | ClientError::NoHomeNode
+            | ClientError::NoOwner
+            | ClientError::SpansShards => Code::NotReady,
             ClientError::Overloaded(_) => Code::Overloaded,
             ClientError::ShuttingDown => Code::ShuttingDown,
             ClientError::TooLarge { .. } => Code::TooLarge,
@@ -127,6 +130,15 @@ impl From<FailoverError> for ApiError {
             FailoverError::Unavailable(error) => error.into(),
             FailoverError::Unknown(_) => Self::new(Code::NotFound, error.to_string()),
             FailoverError::NoHeir => Self::new(Code::Conflict, error.to_string()),
+        }
+    }
+}
+
+impl From<LayoutError> for ApiError {
+    fn from(error: LayoutError) -> Self {
+        match error {
+            LayoutError::Refused(reason) => Self::new(Code::Conflict, reason),
+            LayoutError::Unavailable(reason) => Self::new(Code::NotReady, reason),
         }
     }
 }

@@ -4,7 +4,7 @@ use figment::value::Value;
 
 use crate::domain::{Eviction, QuorumSpec};
 
-use super::settings::port;
+use super::settings::{count, port};
 use super::value_parsers;
 use super::value_parsers::ValueError;
 
@@ -82,6 +82,11 @@ pub(super) fn redis_port(value: &Value) -> Result<RedisPort, ValueError> {
         Value::Bool(_, false) => Ok(RedisPort::Off),
         _ => port(value).map(RedisPort::Number),
     }
+}
+
+/// 0 stands for `all`.
+pub(super) fn copies(value: &Value) -> Result<usize, ValueError> {
+    if value.as_str() == Some("all") { Ok(0) } else { count(value, 1, 9) }
 }
 
 pub(super) fn quorum(value: &Value) -> Result<QuorumSpec, ValueError> {

@@ -58,6 +58,7 @@ fn heading(key: &KeySpec) -> &'static str {
         "http_port"
         | "grpc_port"
         | "redis_port"
+        | "redis_cluster_port"
         | "redis_socket"
         | "redis_advertise_addr"
         | "bind"
@@ -66,6 +67,7 @@ fn heading(key: &KeySpec) -> &'static str {
         | "cluster_name" => "Addresses and cluster",
         "data_dir" | "fsync" | "backup_dir" | "backup_interval" | "backup_keep" | "fresh"
         | "replay_log" | "recover_from_peers" => "Data and log",
+        "copies" | "zone" | "replace_after" | "transfer_rate" => "Partitions",
         "read_quorum" | "write_quorum" | "request_timeout" | "redis_reads" => "Requests",
         "failover_timeout"
         | "max_clock_drift"

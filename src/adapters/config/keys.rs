@@ -67,7 +67,7 @@ macro_rules! key {
 
 /// Every key, in the order of the help.
 #[rustfmt::skip]
-pub(super) const KEYS: [KeySpec; 64] = [
+pub(super) const KEYS: [KeySpec; 69] = [
     key!("fresh", "fresh", Switch, "BOOL", Some("false"),
         "Start with an empty log; the old one is moved aside, never deleted",
         "true or false"),
@@ -89,6 +89,9 @@ pub(super) const KEYS: [KeySpec; 64] = [
     key!("redis_port", "redis-port", Number, "N", None,
         "Port for clients of Redis; 0 = any free port, 'off' = none [default: 6379, unless it is taken]",
         "a port: a whole number from 0 to 65535 (0 = any free port), or off"),
+    key!("redis_cluster_port", "redis-cluster-port", Number, "N", None,
+        "Port for clients of Redis Cluster; 0 = any free port [default: none]",
+        "a port: a whole number from 0 to 65535 (0 = any free port)"),
     key!("redis_socket", "redis-socket", Text, "PATH", None,
         "Unix socket for clients of Redis, besides the port",
         "the path of a Unix socket"),
@@ -125,6 +128,18 @@ pub(super) const KEYS: [KeySpec; 64] = [
     key!("cluster_name", "cluster-name", Text, "NAME", Some("lally"),
         "Name of the cluster; nodes of different clusters refuse each other",
         "a name of 1 to 64 characters out of A-Z, a-z, 0-9, '.', '_' and '-'"),
+    key!("copies", "copies", Number, "N", Some("all"),
+        "How many nodes hold each key, if this node founds a cluster; later, use 'lally layout copies'",
+        "all, or a whole number from 1 to 9"),
+    key!("zone", "zone", Text, "NAME", None,
+        "Rack or data center of this node; the copies of a key are spread over the zones",
+        "a name of 1 to 64 characters out of A-Z, a-z, 0-9, '.', '_' and '-'"),
+    key!("replace_after", "replace-after", Text, "DURATION", Some("15m"),
+        "How long a node may be down before its partitions move to others; use the same on all nodes",
+        "a duration from 1s to 8760h, such as 15m"),
+    key!("transfer_rate", "transfer-rate", Number, "SIZE", Some("32MiB"),
+        "How much data this node copies per second when partitions move to it",
+        "a size from 1KiB to 64GiB: bytes, or a whole number with KiB, MiB or GiB"),
     key!("request_timeout", "request-timeout", Text, "DURATION", Some("2s"),
         "Timeout of a client request",
         "a duration from 1ms to 10s, such as 2s or 500ms"),

@@ -486,7 +486,12 @@ write_quorum: 1 # Number of nodes required for a successful write operation
             ("max_memory", "8GiB"),
             ("max_clock_drift", "1s"),
             ("failover_timeout", "2s"),
+            ("copies", "3"),
+            ("zone", "eu-1a"),
+            ("replace_after", "5m"),
+            ("transfer_rate", "1MiB"),
             ("redis_reads", "local"),
+            ("redis_cluster_port", "7000"),
             ("redis_socket", "redis.sock"),
             ("redis_advertise_addr", "db.example:7000"),
             ("backup_dir", "backups"),
@@ -666,6 +671,10 @@ write_quorum: 1 # Number of nodes required for a successful write operation
             ("max_memory", "half", "1MiB or more"),
             ("max_clock_drift", "2h", "to 1h"),
             ("failover_timeout", "10ms", "from 100ms"),
+            ("copies", "0", "all, or a whole number"),
+            ("zone", "a/b", "1 to 64 characters"),
+            ("replace_after", "1ms", "from 1s"),
+            ("transfer_rate", "0", "from 1KiB"),
             ("redis_reads", "near", "home or local"),
             ("hooks", "webhook", "the known hooks are: audit"),
             ("anti_entropy_interval", "1ms", "10ms to 24h"),
@@ -694,6 +703,15 @@ write_quorum: 1 # Number of nodes required for a successful write operation
             assert_says(&message, &[&format!("environment variable {}", spec.variable()), form]);
             let message = layers().args(&[&format!("--{}={wrong}", spec.flag)]).refused();
             assert_says(&message, &[&format!("flag --{}", spec.flag), key, form]);
+        }
+    }
+
+    #[test]
+    fn a_quorum_above_the_copies_is_refused() {
+        for key in ["read_quorum", "write_quorum"] {
+            assert_says(&file(format!("copies: 2\n{key}: 3\n")).refused(), &[key, "copies"]);
+            assert_eq!(file(format!("copies: 3\n{key}: 3\n")).config().copies, 3);
+            assert_eq!(file(format!("copies: all\n{key}: 3\n")).config().copies, 0);
         }
     }
 

@@ -11,7 +11,7 @@ use figment::{Figment, Profile};
 use crate::domain::{Eviction, MAX_VALUE_BYTES, QuorumSpec};
 
 use super::choices::{
-    Fsync, LogFormat, RedisPort, eviction, fsync, is_local, log_format, quorum, redis_port,
+    Fsync, LogFormat, RedisPort, copies, eviction, fsync, is_local, log_format, quorum, redis_port,
 };
 use super::errors::Mistake;
 use super::hooks::{self as hook_sections, PolicyRuleConfig, WebhookConfig};
@@ -58,6 +58,8 @@ pub struct Config {
     pub grpc_port: u16,
     /// The port for clients of Redis.
     pub redis_port: RedisPort,
+    /// The port for clients of Redis Cluster, if there is one.
+    pub redis_cluster_port: Option<u16>,
     /// The Unix socket for clients of Redis.
     pub redis_socket: Option<PathBuf>,
     /// The address that `SENTINEL` gives to clients for this node.
@@ -82,6 +84,14 @@ pub struct Config {
     pub fsync: Fsync,
     /// 1 to 64 characters of `[A-Za-z0-9._-]`.
     pub cluster_name: String,
+    /// How many nodes hold each key in a cluster that this node founds. 0 stands for `all`.
+    pub copies: usize,
+    /// Nodes that may fail together have the same one. Empty if it is not set.
+    pub zone: String,
+    /// How long a node may be down before its partitions move to others.
+    pub replace_after: Duration,
+    /// How many bytes a second this node copies in moves.
+    pub transfer_rate: usize,
     /// The longest timeout of a client request, at most 10 s.
     pub request_timeout: Duration,
     /// A valid filter in the format of `tracing_subscriber`'s `EnvFilter`.
@@ -171,6 +181,7 @@ impl Config {
             http_port: from.required("http_port", port)?,
             grpc_port: from.required("grpc_port", port)?,
             redis_port: from.optional("redis_port", redis_port)?.unwrap_or_default(),
+            redis_cluster_port: from.optional("redis_cluster_port", port)?,
             redis_socket: from.optional("redis_socket", path)?,
             redis_advertise_addr: from
                 .optional("redis_advertise_addr", value_parsers::advertise)?,
@@ -184,6 +195,10 @@ impl Config {
             data_dir: from.required("data_dir", path)?,
             fsync: from.required("fsync", fsync)?,
             cluster_name: from.required("cluster_name", value_parsers::cluster_name)?,
+            copies: from.required("copies", copies)?,
+            zone: from.optional("zone", value_parsers::cluster_name)?.unwrap_or_default(),
+            replace_after: from.required("replace_after", |v| duration(v, 1_000, YEAR_MS))?,
+            transfer_rate: from.required("transfer_rate", |v| size(v, KIB, 64 * KIB * MIB))?,
             request_timeout: from.required("request_timeout", |v| duration(v, 1, 10_000))?,
             log_level: from.required("log_level", value_parsers::log_filter)?,
             log_format: from.required("log_format", log_format)?,
@@ -254,6 +269,19 @@ impl Config {
                 from.place("redis_port")
             );
             refuse(&["redis_port"], text);
+        }
+        for (key, quorum) in
+            [("read_quorum", self.read_quorum), ("write_quorum", self.write_quorum)]
+        {
+            if self.copies > 0 && !quorum.among(self.copies).is_met_by(self.copies) {
+                let text = format!(
+                    "{} is {quorum}, but {} is {}; expected a quorum that the copies can meet",
+                    from.place(key),
+                    from.place("copies"),
+                    self.copies
+                );
+                refuse(&[key, "copies"], text);
+            }
         }
         if self.max_absence < self.tombstone_grace {
             let text = format!(

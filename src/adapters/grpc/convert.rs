@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tonic::Status;
 
+use crate::domain::layout::LayoutId;
 use crate::domain::{
     Bucket, BucketSet, ClockReading, DigestLevel, Entry, Group, Key, KeyedEntry, MAX_VALUE_BYTES,
     Member, NodeId, Part, Partition, Phase, Summary, Timestamp, TraceContext, Value, Version,
@@ -270,6 +271,9 @@ pub(super) fn announcement_to_wire(announcement: &Announcement) -> wire::Announc
         called: announcement.called.clone(),
         complete: announcement.is_complete,
         max_memory: announcement.max_memory,
+        layout_origin: announcement.layout.origin,
+        layout_version: announcement.layout.version,
+        base: 0,
     }
 }
 
@@ -292,6 +296,10 @@ pub(super) fn announcement_from_wire(
         called: announcement.called,
         is_complete: announcement.complete,
         max_memory: announcement.max_memory,
+        layout: LayoutId {
+            origin: announcement.layout_origin,
+            version: announcement.layout_version,
+        },
     })
 }
 
@@ -458,8 +466,10 @@ mod tests {
     #[test]
     fn a_request_without_a_trace_is_no_longer_than_before_there_were_traces() {
         let read = |trace| {
-            let kind =
-                Some(wire::request::Kind::Read(target_to_wire(&Key::new("k").unwrap().into())));
+            let kind = Some(wire::request::Kind::Read(target_to_wire(
+                &Key::new("k").unwrap().into(),
+                crate::domain::layout::ShardId::EVERYONE,
+            )));
             wire::Request { id: 1, kind, trace: trace_to_wire(trace) }.encode_to_vec()
         };
         assert_eq!(read(None), [8, 1, 26, 3, 10, 1, b'k']);

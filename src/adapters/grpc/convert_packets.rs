@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 
+use crate::domain::layout::ShardId;
 use crate::domain::{
     Answered, Beat, Content, Entry, Home, KeyFilter, NodeId, OpKind, Policy, PolicyRule, Position,
     QuorumSpec, Reason, RoleMessage, Timestamp, TraceContext, Version,
@@ -14,7 +15,7 @@ use crate::domain::{
 use crate::ports::{
     Ack, Answer, Call, CallerHooks, ClientError, Command, CommandResult, Commit, Exception,
     ExpiryCondition, HookReport, Lane, LineMessage, Lookups, Message, Packet, Refusal, Relay,
-    Request, Response, Verdict, WaitTimes, WriteCondition,
+    Request, Response, Service, Verdict, WaitTimes, WriteCondition,
 };
 
 use super::convert::{
@@ -43,6 +44,13 @@ pub(super) fn encode_packet(packet: &Packet) -> Bytes {
         Message::MoreTime(time) => (0, Kind::MoreTimeUs(microseconds(*time))),
         Message::Commit(commit) => (0, Kind::Commit(commit_to_wire(commit))),
         Message::Sent(number) => (0, Kind::Sent(*number)),
+        Message::Home(node, lost) => {
+            (0, Kind::Home(wire::NewHome { node: node.as_u64(), lost: lost.map(NodeId::as_u64) }))
+        }
+        Message::Stopping => (0, Kind::Stopping(NOTHING)),
+        Message::Layout => (0, Kind::NewLayout(NOTHING)),
+        Message::Evict(bytes) => (0, Kind::Evict(*bytes)),
+        Message::Full(limit) => (0, Kind::Full(*limit)),
         Message::Ack(ack) => (0, Kind::Ack(ack_to_wire(ack))),
         Message::Deliver(number, texts) => {
             (*number, Kind::Deliver(wire::Texts { texts: texts.clone() }))
@@ -66,7 +74,10 @@ pub(super) fn encode_packet(packet: &Packet) -> Bytes {
         Relay::Through(node) => Some(wire::packet::Relay::Through(node.as_u64())),
     };
     let (from, life, lane) = (packet.from.as_u64(), packet.life, packet.lane as u32);
-    wire::Packet { from, life, lane, relay, id, message: Some(message) }.encode_to_vec().into()
+    let (shard, layout) = (packet.shard.0, packet.layout);
+    wire::Packet { from, life, lane, relay, id, shard, layout, message: Some(message) }
+        .encode_to_vec()
+        .into()
 }
 
 pub(super) fn decode_packet(bytes: Bytes) -> Result<Packet, Malformed> {
@@ -78,6 +89,15 @@ pub(super) fn decode_packet(bytes: Bytes) -> Result<Packet, Malformed> {
     let message = match packet.message.ok_or("a packet of an unknown kind")? {
         Kind::Commit(commit) => Message::Commit(Arc::new(commit_from_wire(&commit)?)),
         Kind::Sent(number) => Message::Sent(number),
+        Kind::Home(it) => Message::Home(NodeId::new(it.node), it.lost.map(NodeId::new)),
+        Kind::Stopping(_) => Message::Stopping,
+        Kind::NewLayout(_) => Message::Layout,
+        Kind::Evict(bytes) => Message::Evict(bytes),
+        Kind::Full(limit) => Message::Full(limit),
+        Kind::Serve(it) => {
+            let service = Service::ALL.get(it.service as usize).ok_or("an unknown service")?;
+            request(Request::Serve(*service, it.question))
+        }
         Kind::Ack(ack) => Message::Ack(ack_from_wire(ack)?),
         // Copied, so that a waiting message does not keep the whole frame in memory.
         Kind::Deliver(all) => {
@@ -147,7 +167,8 @@ pub(super) fn decode_packet(bytes: Bytes) -> Result<Packet, Malformed> {
         Some(wire::packet::Relay::Through(node)) => Relay::Through(NodeId::new(node)),
     };
     let lane = *Lane::ALL.get(packet.lane as usize).ok_or("an unknown lane")?;
-    Ok(Packet { from: NodeId::new(packet.from), life: packet.life, lane, relay, message })
+    let (from, shard, layout) = (NodeId::new(packet.from), ShardId(packet.shard), packet.layout);
+    Ok(Packet { from, life: packet.life, shard, layout, lane, relay, message })
 }
 
 /// No time in a packet counts as longer than this.
@@ -226,6 +247,8 @@ fn ack_to_wire(ack: &Ack) -> wire::Ack {
         last: ack.last.number,
         life: ack.last.life,
         in_sync_term: ack.in_sync_term,
+        gained: ack.gained,
+        sealed: ack.sealed,
         delay_us: microseconds(ack.delay),
         exceptions: ack.exceptions.iter().map(exception).collect(),
     }
@@ -245,6 +268,8 @@ fn ack_from_wire(ack: wire::Ack) -> Result<Ack, Malformed> {
         after: ack.after,
         last: Position { life: ack.life, number: ack.last },
         in_sync_term: ack.in_sync_term,
+        gained: ack.gained,
+        sealed: ack.sealed,
         delay: Duration::from_micros(ack.delay_us),
         exceptions: exceptions.ok_or("an exception without a reply")?,
     })
@@ -256,6 +281,9 @@ fn request_to_wire(request: &Request) -> Kind {
         Request::Confirm(term) => Kind::Confirm(*term),
         Request::Ask(question) => Kind::Ask(question.clone()),
         Request::Remembered => Kind::Remembered(NOTHING),
+        Request::Serve(service, question) => {
+            Kind::Serve(wire::Serve { service: *service as u32, question: question.clone() })
+        }
         Request::Failover(heir) => Kind::Failover(wire::Heir { node: heir.map(NodeId::as_u64) }),
     }
 }
@@ -267,7 +295,6 @@ fn call_to_wire(call: &Call) -> wire::Call {
         Command::Write(key, content, condition) => {
             let if_timestamp = match condition {
                 Some(WriteCondition::Timestamp(timestamp)) => Some(timestamp.as_nanos()),
-                // Plain writes are never forwarded.
                 Some(WriteCondition::Absent) | None => None,
             };
             (
@@ -275,6 +302,7 @@ fn call_to_wire(call: &Call) -> wire::Call {
                 Kind::Write(wire::ConditionalWrite {
                     content: Some(content_to_wire(content.clone())),
                     if_timestamp,
+                    plain: condition.is_none(),
                 }),
             )
         }
@@ -320,7 +348,8 @@ fn call_from_wire(call: wire::Call) -> Result<Call, Malformed> {
             Command::Write(
                 key()?,
                 content,
-                Some(condition.map_or(WriteCondition::Absent, WriteCondition::Timestamp)),
+                Some(condition.map_or(WriteCondition::Absent, WriteCondition::Timestamp))
+                    .filter(|_| !write.plain),
             )
         }
         Kind::Expire(expire) => {

@@ -20,6 +20,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tokio_util::task::TaskTracker;
 use tonic::{Status, Streaming};
 
+use crate::domain::layout::ShardId;
 use crate::domain::{NodeId, ReadTarget, TraceContext};
 use crate::ports::{ApplyContext, Caller, Origin, ReplicaApi};
 
@@ -63,7 +64,7 @@ struct PendingRead {
 }
 
 enum Kind {
-    Read(ReadTarget),
+    Read(ReadTarget, ShardId),
     Malformed(String),
 }
 
@@ -153,9 +154,9 @@ impl DataServer {
     fn answer(&self, question: PendingRead, now: Option<Instant>) -> Reply {
         let PendingRead { id, kind, trace, received } = question;
         let waited = now.map_or(Duration::ZERO, |now| now.saturating_duration_since(received));
-        let caller = Caller { node: self.caller, waited };
+        let caller = |shard| Caller { node: self.caller, waited, shard };
         let kind = match kind {
-            Kind::Read(target) => match self.replica.read(&target, caller, trace) {
+            Kind::Read(target, shard) => match self.replica.read(&target, caller(shard), trace) {
                 Ok(copy) => copy_to_wire(&copy),
                 Err(refused) => reply::Kind::Rejected(refused.to_string()),
             },
@@ -186,7 +187,7 @@ impl DataServer {
                     Err(malformed) => Kind::Malformed(malformed.0),
                 },
                 Some(request::Kind::Read(read)) => match target_from_wire(&read) {
-                    Ok(target) => Kind::Read(target),
+                    Ok(target) => Kind::Read(target, ShardId(read.shard)),
                     Err(malformed) => Kind::Malformed(malformed.0),
                 },
                 None => Kind::Malformed("unknown request type".into()),
@@ -198,7 +199,7 @@ impl DataServer {
         }
         let (replica, caller) = (Arc::clone(&self.replica), self.caller);
         let applying = AssertUnwindSafe(async move {
-            let caller = Caller { node: caller, waited: received.elapsed() };
+            let caller = Caller { node: caller, waited: received.elapsed(), ..Caller::default() };
             let asked = ApplyContext { origin: Origin::Replica, caller, traces, term: None };
             let replies = replica.apply(writes, asked).await;
             let numbered = ids.into_iter().zip(replies);

@@ -1,5 +1,6 @@
 //! `Links`: reads and repairs at one peer. They travel separately, so that a slow disk there does not delay reads.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -13,6 +14,7 @@ use super::link::Link;
 
 pub(super) struct Links {
     addr: String,
+    is_used: AtomicBool,
     /// The connection, which packets use, too.
     pub(super) channel: Channel,
     pub(super) reads: Link,
@@ -34,9 +36,24 @@ impl Links {
         };
         let ((reads, reading), (writes, writing)) = (open(), open());
         (
-            Self { addr: peer.addr.clone(), channel: channel.clone(), reads, writes },
+            Self {
+                addr: peer.addr.clone(),
+                is_used: AtomicBool::new(true),
+                channel: channel.clone(),
+                reads,
+                writes,
+            },
             [reading, writing],
         )
+    }
+
+    pub(super) fn note_use(&self) {
+        self.is_used.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether they were used since the last call of this.
+    pub(super) fn take_use(&self) -> bool {
+        self.is_used.swap(false, Ordering::Relaxed)
     }
 
     pub(super) fn addr(&self) -> &str {

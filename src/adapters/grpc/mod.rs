@@ -22,6 +22,7 @@ mod handshake;
 mod last_addresses;
 mod link;
 mod links;
+mod member_lists;
 mod options;
 mod packet_link;
 mod peers;

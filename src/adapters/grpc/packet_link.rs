@@ -55,6 +55,7 @@ struct Queue {
     /// The number of the stream that may take packets.
     stream: u64,
     is_open: bool,
+    is_used: bool,
     /// The stream ends after the queued packets.
     is_closing: bool,
     waker: Option<Waker>,
@@ -107,6 +108,7 @@ impl PacketLink {
     pub(super) fn send(&self, packet: Bytes, is_commit: bool) -> bool {
         let limit = if is_commit { QUEUE_BYTES } else { QUEUE_BYTES + Packet::MAX_BYTES };
         self.0.change(|queue| {
+            queue.is_used = true;
             let has_room = queue.bytes < limit;
             if has_room {
                 queue.bytes += packet.len() + OVERHEAD_BYTES;
@@ -114,6 +116,12 @@ impl PacketLink {
             }
             has_room
         })
+    }
+
+    /// Whether it has packets, or was given any since the last call of this.
+    pub(super) fn take_use(&self) -> bool {
+        let mut queue = self.0.queue.lock();
+        std::mem::take(&mut queue.is_used) || !queue.packets.is_empty()
     }
 
     pub(super) fn is_down(&self) -> bool {

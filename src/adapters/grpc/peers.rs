@@ -12,6 +12,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rapidhash::fast::RandomState;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -39,12 +40,16 @@ use super::fragments::{BATCH_BYTES, pack, split};
 use super::gossip::{GOSSIP_QUEUE, send_gossip};
 use super::handshake::{Handshake, error};
 use super::links::Links;
+use super::member_lists::MemberLists;
 use super::options::GrpcOptions;
 use super::packet_link::PacketLink;
 use super::wire::{DigestReply, DigestRequest, GossipPacket, PullRequest, request};
 
 /// The timeout for the beginning of a pull.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The connections for data to a peer are closed if they were not used between two looks this far apart.
+const IDLE_AFTER: Duration = Duration::from_secs(150);
 
 /// The connections to all peers.
 pub struct GrpcPeers {
@@ -57,6 +62,9 @@ pub struct GrpcPeers {
     places: Mutex<ChannelPool>,
     /// How much data each peer holds, as it said last.
     holdings: Mutex<HashMap<NodeId, Holdings>>,
+    lists: MemberLists,
+    /// How the calls went on links that were closed as idle.
+    earlier_stats: Mutex<HashMap<NodeId, PeerStats>>,
     /// Calls in progress.
     calls: TaskTracker,
     tasks: TaskTracker,
@@ -75,6 +83,10 @@ struct AddressChannels {
     control: Channel,
     bulk: Channel,
     gossip: mpsc::Sender<GossipPacket>,
+    /// The list of members that the node there has answered with last.
+    list: u64,
+    /// When idle connections were last closed.
+    tidied: Instant,
 }
 
 impl GrpcPeers {
@@ -88,6 +100,8 @@ impl GrpcPeers {
             lanes: Mutex::default(),
             places: Mutex::new(ChannelPool { by_addr: HashMap::new(), random }),
             holdings: Mutex::default(),
+            lists: MemberLists::default(),
+            earlier_stats: Mutex::default(),
             calls: TaskTracker::new(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
@@ -102,10 +116,12 @@ impl GrpcPeers {
     }
 
     fn links(&self, peer: &Peer) -> Result<Arc<Links>, PeerError> {
-        match self.links.load().get(&peer.id) {
-            Some(links) if links.connects_to(peer) => Ok(Arc::clone(links)),
-            _ => self.open_links(peer),
-        }
+        let links = match self.links.load().get(&peer.id) {
+            Some(links) if links.connects_to(peer) => Arc::clone(links),
+            _ => self.open_links(peer)?,
+        };
+        links.note_use();
+        Ok(links)
     }
 
     /// Opens links to a peer that appeared, moved, or has not been called for a long time.
@@ -140,7 +156,7 @@ impl GrpcPeers {
         let (gossip, packets) = mpsc::channel(GOSSIP_QUEUE);
         let (control, bulk) = (self.dial.channel(addr)?, self.dial.channel(addr)?);
         self.spawn(send_gossip(control.clone(), self.handshake.clone(), packets));
-        let place = AddressChannels { control, bulk, gossip };
+        let place = AddressChannels { control, bulk, gossip, list: 0, tidied: Instant::now() };
         places.by_addr.insert(addr.to_owned(), place.clone());
         drop(places);
         Ok(place)
@@ -206,7 +222,36 @@ impl GrpcPeers {
         let held = Holdings { keys: reply.keys, memory_bytes: reply.memory_bytes };
         self.holdings.lock().insert(peer.id, held);
         self.reconnect_now(peer.id, &peer.addr);
+        self.close_idle(peer);
         Ok(reply)
+    }
+
+    /// Closes all connections to a peer that are not in use, except that for control. The next call opens them again.
+    fn close_idle(&self, peer: &Peer) {
+        let (mut lanes, mut places) = (self.lanes.lock(), self.places.lock());
+        let Some(place) =
+            places.by_addr.get_mut(&peer.addr).filter(|it| it.tidied.elapsed() >= IDLE_AFTER)
+        else {
+            return;
+        };
+        place.tidied = Instant::now();
+        // The old one stays open as long as a call uses it.
+        if let Ok(bulk) = self.dial.channel(&peer.addr) {
+            place.bulk = bulk;
+        }
+        let mut links = HashMap::clone(&self.links.load());
+        let Some(own) = links.remove(&peer.id) else { return };
+        let data_lanes = (peer.id, Lane::Reads)..=(peer.id, Lane::Writes);
+        if !lanes
+            .range(data_lanes.clone())
+            .fold(own.take_use(), |any, (_, (_, link))| any | link.take_use())
+        {
+            lanes.retain(|lane, _| !data_lanes.contains(lane));
+            self.links.store(Arc::new(links));
+            let mut earlier = self.earlier_stats.lock();
+            let earlier = earlier.entry(peer.id).or_default();
+            *earlier = earlier.and(&own.stats());
+        }
     }
 
     /// Waits for the response to a call to this address.
@@ -277,7 +322,8 @@ impl PeerTransport for GrpcPeers {
     ) -> Result<KeyState, PeerError> {
         let _call = self.begin()?;
         let links = self.links(peer)?;
-        let reply = links.reads.call(request::Kind::Read(target_to_wire(&target)), call);
+        let reply =
+            links.reads.call(request::Kind::Read(target_to_wire(&target, call.shard)), call);
         links.reads.counted(reply.await.and_then(copy_from_wire))
     }
 
@@ -292,12 +338,32 @@ impl PeerTransport for GrpcPeers {
         timeout: Duration,
     ) -> Result<Announcement, PeerError> {
         let _call = self.begin()?;
-        let open = self.places.lock().by_addr.get(addr).map(|place| place.control.clone());
+        let (open, base) =
+            self.places.lock().by_addr.get(addr).map(|it| (it.control.clone(), it.list)).unzip();
         // The node there may not be a member, so this connection is not kept.
         let channel = open.map_or_else(|| self.dial.channel(addr), Ok)?;
         let mut client = client(channel);
-        let request = self.handshake.request(announcement_to_wire(&announcement), None);
-        let theirs = self.within(addr, timeout, client.announce(request)).await?;
+        let ours = announcement_to_wire(&announcement);
+        let short = self.lists.shorten(ours.clone(), base.unwrap_or_default());
+        let call = async {
+            match client.announce(self.handshake.request(short, None)).await {
+                Err(status) if status.code() == tonic::Code::NotFound => {
+                    client.announce(self.handshake.request(ours.clone(), None)).await
+                }
+                answered => answered,
+            }
+        };
+        let theirs = self.within(addr, timeout, call).await?;
+        // It is the base of the answer.
+        self.lists.remember(&ours);
+        let theirs = self
+            .lists
+            .complete(theirs)
+            .ok_or_else(|| PeerError::Protocol("unknown base".into()))?;
+        let list = self.lists.remember(&theirs);
+        if let Some(place) = self.places.lock().by_addr.get_mut(addr) {
+            place.list = list;
+        }
         let theirs = announcement_from_wire(theirs)?;
         if theirs.sender.grpc_addr != addr {
             self.drop_channels(addr);
@@ -407,6 +473,7 @@ impl PeerTransport for GrpcPeers {
     fn stats(&self, peer: NodeId) -> PeerStats {
         let links = self.links.load();
         let stats = links.get(&peer).map(|links| links.stats()).unwrap_or_default();
+        let stats = self.earlier_stats.lock().get(&peer).map_or(stats, |it| stats.and(it));
         let packets: u64 =
             self.lanes.lock().range(lanes_of(peer)).map(|(_, (_, link))| link.queued()).sum();
         PeerStats {
@@ -423,6 +490,7 @@ impl PeerTransport for GrpcPeers {
         // The tasks end when the last caller drops the links.
         links.remove(&peer.id);
         self.holdings.lock().remove(&peer.id);
+        self.earlier_stats.lock().remove(&peer.id);
         if links.values().all(|links| links.addr() != peer.addr) {
             places.by_addr.remove(&peer.addr);
         }
@@ -453,9 +521,97 @@ fn stopping() -> PeerError {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{copy_bidirectional, duplex};
+    use tokio_stream::wrappers::ReceiverStream;
+
+    use super::super::{ServerOptions, serve_connections};
     use super::*;
+    use crate::domain::layout::LayoutId;
+    use crate::domain::{Member, Phase, Timestamp};
+    use crate::ports::{MockReplicaApi, ProtocolRange};
 
     const SOON: Duration = Duration::from_secs(20);
+
+    /// Serves a replica over pipes. Each open connection holds a clone of `open`.
+    fn connected(replica: MockReplicaApi, open: &Arc<()>, tasks: &TaskTracker) -> Arc<GrpcPeers> {
+        let ((accept, incoming), open, pumps) =
+            (mpsc::channel::<std::io::Result<_>>(8), Arc::downgrade(open), tasks.clone());
+        let dial = Dial::with(move |_| {
+            let ((ours, mut near), (mut far, theirs), open) =
+                (duplex(1 << 16), duplex(1 << 16), open.upgrade());
+            pumps.spawn(async move {
+                copy_bidirectional(&mut near, &mut far).await.ok();
+                drop(open);
+            });
+            accept.try_send(Ok(theirs)).unwrap();
+            std::future::ready(Ok(ours))
+        });
+        let options = ServerOptions::new("lally", NodeId::new(2));
+        tasks.spawn(serve_connections(
+            ReceiverStream::new(incoming),
+            Arc::new(replica),
+            options,
+            CancellationToken::new(),
+        ));
+        GrpcPeers::new(GrpcOptions::new("lally", NodeId::new(1), 1).dialling(dial))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_connections_close_and_open_again() {
+        let mut replica = MockReplicaApi::new();
+        replica.expect_read().returning(|_, _, _| Ok(KeyState::default()));
+        replica.expect_level_digests().returning(|level| vec![0; level.len()]);
+        let (open, peer) = (Arc::new(()), Peer { id: NodeId::new(2), addr: "two:1".into() });
+        let peers = connected(replica, &open, &TaskTracker::new());
+        for _ in 0..2 {
+            peers.read(&peer, Key::new("k").unwrap().into(), SOON.into()).await.unwrap();
+            peers.level_digests(&peer, DigestLevel::Groups, SOON).await.unwrap();
+            for connections in [2, 1, 0] {
+                tokio::time::sleep(IDLE_AFTER).await;
+                assert_eq!(Arc::strong_count(&open) - 1, connections);
+                peers.close_idle(&peer);
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn announcements_of_many_members_arrive_whole_even_if_the_base_is_unknown() {
+        let announcement = |count| {
+            let member = |id| Member {
+                id: NodeId::new(id),
+                generation: 1,
+                phase: Phase::Joined,
+                grpc_addr: "two:1".into(),
+                http_addr: "two:2".into(),
+            };
+            Announcement {
+                cluster: "lally".into(),
+                protocol: ProtocolRange::OURS,
+                sender: member(2),
+                members: (3..count).map(member).collect(),
+                horizon: Timestamp::ZERO,
+                version: String::new(),
+                called: String::new(),
+                is_complete: true,
+                max_memory: 0,
+                layout: LayoutId::default(),
+            }
+        };
+        let mut replica = MockReplicaApi::new();
+        replica.expect_announce().returning(Ok);
+        let peers = connected(replica, &Arc::new(()), &TaskTracker::new());
+        peers.place("two:1").unwrap();
+        for count in [40, 40, 41, 50] {
+            if count == 50 {
+                let unknown = peers.lists.remember(&announcement_to_wire(&announcement(45)));
+                peers.places.lock().by_addr.get_mut("two:1").unwrap().list = unknown;
+            }
+            assert_eq!(
+                peers.announce("two:1", announcement(count), SOON).await,
+                Ok(announcement(count))
+            );
+        }
+    }
 
     /// A link reconnects as long as somebody holds it, so its task ends only after it is released.
     #[tokio::test]

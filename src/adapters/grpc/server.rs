@@ -33,6 +33,7 @@ use super::data_server::DataServer;
 use super::dial::{ByteStream, Upgrade};
 use super::fragments::{Fragmented, MAX_MESSAGE_BYTES, Reassembly};
 use super::handshake::{DISK_FULL, Handshake, caller, refused};
+use super::member_lists::MemberLists;
 use super::streams::send_chunks;
 use super::wire::peer_server::{Peer, PeerServer};
 use super::wire::{
@@ -149,10 +150,15 @@ where
 {
     let handshake = Handshake { cluster: options.cluster, me: options.me };
     let tasks = TaskTracker::new();
-    let service =
-        PeerServer::new(Service { replica, handshake, tasks: tasks.clone(), stop: stop.clone() })
-            .max_decoding_message_size(MAX_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+    let service = PeerServer::new(Service {
+        replica,
+        handshake,
+        lists: MemberLists::default(),
+        tasks: tasks.clone(),
+        stop: stop.clone(),
+    })
+    .max_decoding_message_size(MAX_MESSAGE_BYTES)
+    .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let serving = Server::builder()
         .max_concurrent_streams(options.max_streams)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -178,6 +184,7 @@ where
 }
 
 struct Service {
+    lists: MemberLists,
     replica: Arc<dyn ReplicaApi>,
     handshake: Handshake,
     /// Runs applies, which must not be interrupted, and the streams of responses.
@@ -236,9 +243,15 @@ impl Peer for Service {
         request: Request<Announcement>,
     ) -> Result<Response<Announcement>, Status> {
         // The replica checks cluster and protocol here, because it can explain the refusal.
-        let theirs = announcement_from_wire(request.into_inner())?;
+        let whole = self
+            .lists
+            .complete(request.into_inner())
+            .ok_or_else(|| Status::not_found("unknown base"))?;
+        let theirs = announcement_from_wire(whole.clone())?;
         let ours = self.replica.announce(theirs).await.map_err(|refusal| refused(&refusal))?;
-        Ok(Response::new(announcement_to_wire(&ours)))
+        let (base, ours) = (self.lists.remember(&whole), announcement_to_wire(&ours));
+        self.lists.remember(&ours);
+        Ok(Response::new(self.lists.shorten(ours, base)))
     }
 
     async fn gossip(

@@ -24,6 +24,7 @@ pub use api::service::service;
 pub use client::ask::{Answered, AskError, ask};
 pub use client::client::{HttpClient, Remote, RemoteStream};
 pub use client::download::{Download, DownloadError};
+pub(crate) use json::layout::{LayoutAnswer, MoveAnswer, NodeAnswer};
 pub use request::guard::Guard;
 pub use request::origins::Origins;
 pub use server::server::{HttpSecurity, serve};

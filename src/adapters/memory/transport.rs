@@ -165,7 +165,7 @@ impl MemoryTransport {
     /// The calling node, if others can reach it too.
     fn caller(&self) -> Caller {
         let node = self.network.0.lock().nodes.get(&self.from).map(|node| node.id);
-        Caller { node, waited: Duration::ZERO }
+        Caller { node, ..Caller::default() }
     }
 
     /// Starts a stream from another node.
@@ -232,7 +232,7 @@ impl PeerTransport for MemoryTransport {
         call: PeerCall,
     ) -> Result<KeyState, PeerError> {
         let replica = self.reach_peer(peer, call.timeout).await?;
-        let copy = replica.read(&target, self.caller(), call.trace);
+        let copy = replica.read(&target, Caller { shard: call.shard, ..self.caller() }, call.trace);
         copy.map_err(|refused| PeerError::Rejected(refused.to_string()))
     }
 

@@ -6,10 +6,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
+use crate::domain::layout::{Layout, ShardId};
 use crate::domain::{Access, Forgotten, Home, InternalKey, Key, KeyPage, NodeId, StopRisk, Value};
 use crate::ports::{
     Answer, BackupStream, ChangeStream, ChangeWaiter, ClientApi, ClientError, ClusterStatus,
-    Compacted, ExpiryCondition, FailoverError, ForgetError, KeyCopy, Listing, LogLevel,
+    Compacted, ExpiryCondition, FailoverError, ForgetError, KeyCopy, LayoutApi, Listing, LogLevel,
     MemberListing, MemberPage, NoLogLevel, NodeStats, Program, ProgramAnswer, RequestOptions,
     Snapshot, Verdict, Watch,
 };
@@ -124,12 +125,32 @@ impl ClientApi for TracedClient {
         self.api.import(steps, access).await
     }
 
+    async fn count(&self, prefix: Vec<u8>) -> Result<u64, ClientError> {
+        self.api.count(prefix).await
+    }
+
+    async fn snapshot_for_backup(&self) -> Result<Snapshot, ClientError> {
+        self.api.snapshot_for_backup().await
+    }
+
     async fn snapshot(&self, prefix: Vec<u8>) -> Result<Snapshot, ClientError> {
         self.api.snapshot(prefix).await
     }
 
     fn home(&self) -> Option<Home> {
         self.api.home()
+    }
+
+    fn layout(&self) -> Arc<Layout> {
+        self.api.layout()
+    }
+
+    fn home_of(&self, shard: ShardId) -> Option<NodeId> {
+        self.api.home_of(shard)
+    }
+
+    fn layout_api(&self) -> Arc<dyn LayoutApi> {
+        self.api.layout_api()
     }
 
     async fn wait_for_copies(
@@ -146,6 +167,10 @@ impl ClientApi for TracedClient {
         value: Option<String>,
     ) -> Result<(), ClientError> {
         self.api.set_setting(setting, value).await
+    }
+
+    async fn cross_slot(&self) -> Vec<crate::ports::CrossSlot> {
+        self.api.cross_slot().await
     }
 
     async fn ask_all(&self, question: Bytes) -> Vec<Bytes> {

@@ -137,7 +137,7 @@ mod tests {
     use crate::ports::{LogError, MockReplicaApi, Origin};
 
     fn caller() -> Caller {
-        Caller { node: Some(NodeId::new(2)), waited: Duration::from_micros(7) }
+        Caller { node: Some(NodeId::new(2)), waited: Duration::from_micros(7), ..Caller::default() }
     }
 
     #[tokio::test]

@@ -6,7 +6,8 @@
 //! * `server`: connections, and the commands that concern them.
 //!
 //! Commands on the data are a [`Program`](crate::ports::Program), which the node runs where it has to. So this module knows
-//! nothing of quorums, replicas or the home node. `docs/redis.md` is the reference for users.
+//! nothing of quorums or replicas. In a partitioned cluster, it makes one program for each shard.
+//! `docs/redis.md` is the reference for users.
 
 pub(crate) mod commands;
 pub(crate) mod protocol;
@@ -14,6 +15,6 @@ pub(crate) mod scripts;
 pub(crate) mod server;
 
 pub use commands::permissions::can_deny;
-pub use server::server::{RedisSecurity, serve, serve_stream};
+pub use server::server::{Listeners, RedisSecurity, serve, serve_stream};
 pub use server::shared::RedisPrograms;
 pub use server::unix_socket::UnixSocket;

@@ -25,6 +25,9 @@ pub(crate) enum Format {
     #[default]
     Json,
     Rdb,
+    /// RDB, with all that Lally needs to restore its data.
+    #[serde(skip)]
+    Backup,
 }
 
 /// The pieces of a file. If it is incomplete, the last one is an error. Dropping this ends the export.
@@ -48,16 +51,12 @@ impl Write for Sender {
 pub(crate) fn export(snapshot: Snapshot, format: Format) -> Pieces {
     let (sender, pieces) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
-        let Snapshot { now, records, libraries, turn: _turn } = snapshot;
         let mut out = BufWriter::with_capacity(PIECE_BYTES, Sender(sender.clone()));
-        if format == Format::Rdb {
-            write_file(records, &libraries, now, &mut out)?;
-        } else {
-            for code in &libraries {
-                Line { library: Some(JsonBytes::of_bytes(code)), ..Line::default() }
-                    .write(&mut out)?;
+        match format {
+            Format::Json => write_lines(snapshot, &mut out)?,
+            Format::Rdb | Format::Backup => {
+                write_file(snapshot, format == Format::Backup, &mut out)?;
             }
-            records.into_iter().try_for_each(|record| write_key(&record, now, &mut out))?;
         }
         out.flush()?;
         sender.blocking_send(None).map_err(io::Error::other)
@@ -66,4 +65,16 @@ pub(crate) fn export(snapshot: Snapshot, format: Format) -> Pieces {
         let piece = pieces.recv().await.ok_or(io::ErrorKind::UnexpectedEof)?;
         Ok(piece.map(|piece| (piece, pieces)))
     }))
+}
+
+fn write_lines(snapshot: Snapshot, out: &mut impl Write) -> io::Result<()> {
+    for code in &snapshot.libraries {
+        Line { library: Some(JsonBytes::of_bytes(code)), ..Line::default() }.write(out)?;
+    }
+    for key in snapshot.records.into_iter().map(|it| Ok((snapshot.now, it))).chain(snapshot.fetched)
+    {
+        let (now, record) = key.map_err(io::Error::other)?;
+        write_key(&record, now, out)?;
+    }
+    Ok(())
 }

@@ -2,6 +2,7 @@
 //!
 //! All that enters becomes `step`s: RDB files, `RESTORE` payloads and `lines` of JSON. All that leaves is written by `export`.
 
+pub(crate) mod backup;
 pub(crate) mod export;
 pub(crate) mod lines;
 pub mod rdb;

@@ -56,6 +56,9 @@ pub(crate) struct Outcome {
     pub(crate) doubtful: Vec<usize>,
     /// The process of the home node, and how often Redis clients have written there.
     pub(crate) client_writes: (u64, u64),
+    /// The same for each shard of a partitioned cluster that has taken part.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) shard_writes: Vec<(u64, u64)>,
 }
 
 impl Header {

@@ -11,7 +11,9 @@ use tokio::time::Instant;
 use crate::adapters::config::ConfigInputs;
 use crate::adapters::file_aof::{BackupDir, BackupError, BackupWritten};
 use crate::adapters::http::{Download, DownloadError, Remote};
+use crate::adapters::transfer::backup::RDB_NAME;
 use crate::app::daemon::errors::RunError;
+use crate::domain::PARTITIONS;
 
 use super::command_error::{CommandError, interrupted};
 use super::remote::{ADDR_HELP, Login, address};
@@ -22,7 +24,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The arguments of the command.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-To restore a backup, start a node with 'lally --replay-log DIR'.
+To restore a backup, start a node with 'lally --replay-log DIR'. In a partitioned cluster, \
+the backup has the keys of all nodes: restore it with 'lally import DIR'.
 
 Examples:
   lally backup /backup/monday
@@ -71,8 +74,13 @@ pub(crate) async fn backup(
         written = fetch(dir, from) => written?,
         () = interrupted() => return Err(no_backup("interrupted").into()),
     };
+    let unit = if path.ends_with(RDB_NAME) {
+        format!("keys of all {PARTITIONS} partitions")
+    } else {
+        "records".to_owned()
+    };
     let (path, took) = (path.display(), began.elapsed().as_secs_f64());
-    writeln!(out, "{path}: complete: {records} records, {bytes} bytes, {took:.1} s")?;
+    writeln!(out, "{path}: complete: {records} {unit}, {bytes} bytes, {took:.1} s")?;
     Ok(())
 }
 

@@ -11,8 +11,8 @@ use super::command_error::CommandError;
 use super::command_line::Command;
 use super::log_command::LogCommand;
 use super::{
-    ask, backup, bench, config_command, log_check, log_dump, log_import, log_repair, manual,
-    secrets, transfer, watch,
+    ask, backup, bench, config_command, layout, log_check, log_dump, log_import, log_repair,
+    manual, secrets, transfer, watch,
 };
 
 /// Carries out a command, and writes its output to `out`, which may be a terminal. If the reader closes the output
@@ -56,6 +56,7 @@ async fn carry_out(
 ) -> Result<(), CommandError> {
     match command {
         Command::Ask(question) => ask::ask(question, inputs, is_terminal, out).await,
+        Command::Layout(args) => layout::layout(args, inputs, out).await,
         Command::Import(args) => transfer::import(args, inputs, out).await,
         Command::Export(args) => transfer::export(args, inputs, is_terminal, out).await,
         Command::Watch(args) => watch::watch(args, inputs, is_terminal, out).await,

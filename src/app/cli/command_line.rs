@@ -8,6 +8,7 @@ use super::ask::Question;
 use super::backup::BackupArgs;
 use super::bench::BenchArgs;
 use super::config_command::ConfigCommand;
+use super::layout::LayoutArgs;
 use super::log_command::LogCommand;
 use super::manual::ManualCommand;
 use super::secrets::{TlsCommand, TokenCommand};
@@ -67,6 +68,8 @@ pub enum Command {
     /// `lally get` and the other requests to a node.
     #[command(flatten)]
     Ask(Question),
+    /// Shows and changes which nodes hold which partitions.
+    Layout(LayoutArgs),
     /// Writes data from Redis, from its files, or from lines of JSON.
     Import(ImportArgs),
     /// Prints data as lines of JSON, or as an RDB file.

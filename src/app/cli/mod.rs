@@ -11,6 +11,7 @@ mod command;
 mod command_error;
 mod command_line;
 mod config_command;
+mod layout;
 mod log_check;
 mod log_command;
 mod log_dump;

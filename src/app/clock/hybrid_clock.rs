@@ -124,7 +124,7 @@ impl DurableHybridClock {
         self.now().max(self.last()).plus_nanos(nanos)
     }
 
-    /// Shares of counters that this node began after this time are from this process and term. `None` as for
+    /// Shares of counters that this node began after this time are from this process. `None` as for
     /// [`stamp_at`](Self::stamp_at).
     pub(crate) fn counter_epoch(&self, now: Timestamp) -> Option<Timestamp> {
         let mut since = self.counter_epoch.load(Ordering::Acquire);
@@ -135,11 +135,6 @@ impl DurableHybridClock {
             since = before.err().unwrap_or(mine);
         }
         Some(Timestamp::from_nanos(since))
-    }
-
-    /// The next increment of each counter begins a new share.
-    pub(crate) fn begin_new_shares(&self) {
-        self.counter_epoch.store(0, Ordering::Release);
     }
 
     /// The current time on the node clock.
@@ -182,7 +177,7 @@ impl DurableHybridClock {
     /// Sets the clock back to this time, during a [`pause`](Self::pause).
     pub(crate) fn set_back(&self, to: Timestamp) {
         self.clock.lock().set_back(to);
-        self.begin_new_shares();
+        self.counter_epoch.store(0, Ordering::Release);
     }
 }
 

@@ -25,6 +25,7 @@ pub(crate) struct Addresses {
     pub(crate) grpc: TcpListener,
     /// For clients of Redis, with the actual port.
     pub(crate) redis: Option<(TcpListener, SocketAddr)>,
+    pub(crate) redis_cluster: Option<(TcpListener, SocketAddr)>,
     pub(crate) redis_socket: Option<UnixSocket>,
     pub(crate) redis_addr: AdvertiseAddr,
     /// Where this node listens, with the actual ports.
@@ -41,6 +42,10 @@ impl Addresses {
     pub(crate) async fn open(config: &Config) -> Result<Self, RunError> {
         let (http, http_bound) = listen(config.bind, config.http_port, "--http-port")?;
         let (grpc, grpc_bound) = listen(config.bind, config.grpc_port, "--grpc-port")?;
+        let redis_cluster = config
+            .redis_cluster_port
+            .map(|port| listen(config.bind, port, "--redis-cluster-port"))
+            .transpose()?;
         let redis = match config.redis_port {
             RedisPort::Off => None,
             RedisPort::Number(port) => Some(listen(config.bind, port, "--redis-port")?),
@@ -69,6 +74,7 @@ impl Addresses {
             http,
             grpc,
             redis,
+            redis_cluster,
             redis_socket,
             redis_addr,
             http_bound,

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use crate::adapters::clients::metrics::{BackupTimes, Metrics};
 use crate::adapters::config::Config;
 use crate::adapters::file_aof::BackupDir;
+use crate::adapters::transfer::backup;
 use crate::domain::NodeId;
 use crate::ports::ClientApi;
 
@@ -72,7 +73,7 @@ impl Schedule {
     ) -> Result<(), Box<dyn Error + Send + Sync>> {
         let (this, path) =
             (self.clone(), self.dir.join(format!("{}-{}", now.strftime(TIME_FORMAT), self.node)));
-        let (mut pieces, newest) = (api.backup().await?, path.clone());
+        let (mut pieces, newest) = (backup::begin(api).await?, path.clone());
         let mut into = spawn_blocking(move || BackupDir::create(&path)).await??;
         while let Some(piece) = pieces.next().await? {
             into = spawn_blocking(move || into.write(&piece).map(|()| into)).await??;
@@ -109,5 +110,5 @@ impl Schedule {
 }
 
 fn is_complete(dir: &Path) -> bool {
-    BackupDir::file_in(dir).exists()
+    BackupDir::file_in(dir).exists() || dir.join(backup::RDB_NAME).exists()
 }

@@ -101,7 +101,7 @@ pub(crate) fn refuse_missing(log: &Path, setting: &str) -> Result<(), RunError> 
     let path = log.display();
     if is_from_redis(log) {
         return Err(RunError::Usage(format!(
-            "{setting}{path} is data of Redis, not a log; start a node without it, and run: lally import {path}"
+            "{setting}{path} is data of Redis or of a partitioned cluster, not a log; start a node without it, and run: lally import {path}"
         )));
     }
     let Err(error) = log.metadata() else { return Ok(()) };

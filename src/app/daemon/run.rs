@@ -19,11 +19,13 @@ use crate::adapters::grpc;
 use crate::adapters::grpc::{Dial, GrpcOptions, GrpcPeers, ServerOptions};
 use crate::adapters::http;
 use crate::adapters::http::{LiveOptions, Shutdown};
+use crate::adapters::raft::RaftConsensus;
 use crate::adapters::resp;
 use crate::adapters::resp::RedisPrograms;
 use crate::adapters::swim;
 use crate::adapters::systemd::{Milestone, ServiceManager};
 use crate::app::{Node, NodeParts, NodeSettings};
+use crate::domain::NodeId;
 
 use super::addresses::Addresses;
 use super::allocator::release_freed_memory;
@@ -221,6 +223,7 @@ impl Running {
             transport,
             detector,
             metadata: Arc::clone(&storage.metadata_file) as _,
+            consensus: Arc::new(RaftConsensus::default()),
             quarantine: Arc::clone(&storage.quarantine) as _,
             clock: Arc::new(SystemClock),
             hooks: hooks.start(&storage, &config.cluster_name)?,
@@ -244,20 +247,19 @@ impl Running {
         // Also without a Redis port, because any node can become the home node.
         let programs = RedisPrograms::new(&options, rand::random());
         node.run_programs_of(Arc::new(programs.clone()));
+        advertise(&programs, id, &addresses);
         let ((tcp, bound), unix) = (addresses.redis.unzip(), addresses.redis_socket);
-        if let Some(bound) = bound {
-            let port = addresses.redis_addr.port.unwrap_or(bound.port());
-            programs.advertise(id, addresses.redis_addr.host, port);
-        }
+        let cluster = addresses.redis_cluster.map(|(listener, _)| listener);
         if let Some(schedule) = Schedule::of(config, id) {
             let running = schedule.run(node.client_api(), options.metrics(&http_shutdown));
             servers.spawn(http_shutdown.close.clone().run_until_cancelled_owned(running));
         }
-        if tcp.is_some() || unix.is_some() {
+        if tcp.is_some() || cluster.is_some() || unix.is_some() {
             let (api, shutdown) = (Arc::clone(&clients), http_shutdown.clone());
             let security = credentials.redis_security();
+            let listeners = resp::Listeners { tcp, cluster, unix };
             let serving =
-                resp::serve(tcp, unix, api, programs, options.clone(), security, shutdown);
+                resp::serve(listeners, api, programs, options.clone(), security, shutdown);
             servers.spawn(report("Redis server", serving, failed.clone()));
             let socket =
                 config.redis_socket.as_ref().map(|path| tracing::field::display(path.display()));
@@ -366,6 +368,18 @@ impl Running {
     }
 }
 
+/// Sets the addresses that this node gives to Redis clients.
+fn advertise(programs: &RedisPrograms, id: NodeId, addresses: &Addresses) {
+    let given = &addresses.redis_addr;
+    if let Some((_, bound)) = &addresses.redis {
+        programs.advertise(id, given.host.clone(), given.port.unwrap_or(bound.port()));
+    }
+    if let Some((_, addr)) = &addresses.redis_cluster {
+        programs.advertise_cluster_port(id, given.host.clone(), addr.port());
+        tracing::info!(%addr, "Redis Cluster listening");
+    }
+}
+
 /// Connects the reloads and the API call for the log level with everything they change.
 fn reloader(
     reloading: Reloading,
@@ -415,6 +429,10 @@ fn settings(config: &Config, addresses: &Addresses, random_seed: u64) -> NodeSet
         eviction: limits.eviction,
         random_seed,
         failover_timeout: config.failover_timeout,
+        copies: config.copies,
+        zone: config.zone.clone(),
+        replace_after: config.replace_after,
+        transfer_rate: config.transfer_rate as u64,
         ..NodeSettings::new(&config.cluster_name, &addresses.grpc_addr, &addresses.http_addr)
     }
 }

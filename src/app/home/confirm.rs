@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::app::write::write_path::{Failure, Request, WritePath};
-use crate::domain::{Home, NodeId, Placement, Position};
+use crate::domain::{Home, NodeId, Position};
 use crate::ports::{self, ClientError, Response, yield_to_ready_tasks};
 
 /// How long commits may be on their way before the home node fetches them from a member that has them.
@@ -59,12 +59,13 @@ impl WritePath {
         term: u64,
     ) -> Result<(), Failure> {
         let view = self.members.view();
-        let required = Placement::of(&view).required(self.live.limits().read_quorum);
+        let required = self.placement(&view).required(self.live.limits().read_quorum);
         if required.is_met_by(1) {
             return Ok(());
         }
         if !required.is_met_by(
-            1 + Placement::of(&view)
+            1 + self
+                .placement(&view)
                 .other_owners()
                 .filter(|id| self.mail.is_reachable(&view, *id))
                 .count(),
@@ -94,9 +95,9 @@ impl WritePath {
 
     async fn run_round(self: &Arc<Self>, term: u64) -> bool {
         let view = self.members.view();
-        let required = Placement::of(&view).required(self.live.limits().read_quorum);
+        let required = self.placement(&view).required(self.live.limits().read_quorum);
         let up =
-            Placement::of(&view).other_owners().filter(|id| self.mail.is_reachable(&view, *id));
+            self.placement(&view).other_owners().filter(|id| self.mail.is_reachable(&view, *id));
         let mut members: FuturesUnordered<_> = up.map(|id| self.confirmed_by(id, term)).collect();
         let mut count = 1;
         while !required.is_met_by(count) {

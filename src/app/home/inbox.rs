@@ -5,6 +5,7 @@
 //! much is queued, commits are dropped. That leaves a gap, and the node compares its data with the home node.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use crate::app::write::write_path::WritePath;
-use crate::domain::{Home, HomeRole, KeyedEntry, NodeId, Position, Received};
+use crate::domain::layout::ShardId;
+use crate::domain::{Home, HomeRole, KeyedEntry, NodeId, Position, Received, RoleMessage};
 use crate::ports::{
     Ack, ApplyContext, ApplyError, Caller, Commit, Exception, Lane, Message, Origin, Packet, Peer,
     Relay, ReplicaApi, Request, Response, WriteReply,
@@ -31,10 +33,13 @@ const ACK_EVERY: Duration = Duration::from_millis(20);
 /// How long after a failed comparison with the home node the next one begins.
 const COMPARE_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
+/// By then, a node that stops is known to be down.
+const LONGEST_STOP: Duration = Duration::from_secs(10);
+
 #[derive(Default)]
 pub(crate) struct Inbox {
     /// Commits enter through this port, as all entries of other nodes do.
-    pub(crate) api: OnceLock<Weak<dyn ReplicaApi>>,
+    pub(crate) api: Arc<OnceLock<Weak<dyn ReplicaApi>>>,
     state: Mutex<State>,
 }
 
@@ -43,6 +48,8 @@ struct State {
     senders: BTreeMap<NodeId, Sender>,
     /// The home node whose data this node has fetched, and the last gap in its commits before that.
     fetched: Option<(Home, Position)>,
+    /// See [`Ack::gained`].
+    gained: u64,
     is_comparing: bool,
 }
 
@@ -71,6 +78,11 @@ impl State {
 }
 
 impl Inbox {
+    /// The inbox of another shard on the same node.
+    pub(crate) fn sibling(&self) -> Self {
+        Self { api: Arc::clone(&self.api), ..Self::default() }
+    }
+
     /// The home node of which this node holds all commits, as far as they have arrived.
     pub(crate) fn in_sync_with(&self) -> Option<Home> {
         self.state.lock().in_sync_with()
@@ -174,13 +186,27 @@ impl WritePath {
     }
 
     fn handle(self: &Arc<Self>, packet: Packet) {
-        let Packet { from, life, lane, relay, message } = packet;
+        let Packet { from, life, layout, lane, relay, message, .. } = packet;
+        let is_outdated = layout < self.state.sealed.load(Ordering::SeqCst);
         match message {
+            // The sender may still run commands on partitions that have moved.
+            Message::Role(RoleMessage::Beat(_) | RoleMessage::Takeover(_)) if is_outdated => {}
+            Message::Request(id, request)
+                if is_outdated && matches!(*request, Request::Confirm(_)) =>
+            {
+                self.mail.send(from, lane, Message::Response(id, Box::new(Response::Declined)));
+            }
+            Message::Home(home, lost) => self.note_home(from, home, lost),
+            Message::Stopping => {
+                self.shards.upgrade().iter().for_each(|it| it.avoid(from, LONGEST_STOP));
+            }
+            Message::Evict(bytes) => self.state.memory.ask_to_evict(bytes),
+            Message::Full(limit) => self.state.memory.note_full_owner(limit),
             Message::Role(message) => {
                 let relay = if let Relay::Through(relay) = relay { Some(relay) } else { None };
                 self.step_role(|role, situation| role.receive(situation, from, relay, message));
             }
-            Message::MoreTime(time) => self.state.long_runs.grant(time),
+            Message::MoreTime(time) => self.state.long_runs.grant_for_peer(time),
             Message::Sent(number) => self.note_sent(from, Position { life, number }),
             Message::Ack(ack) => self.note_ack(from, ack),
             Message::Deliver(number, messages) => {
@@ -192,8 +218,8 @@ impl WritePath {
             Message::Response(id, response) => self.mail.complete(from, id, *response),
             Message::Read(keys) => self.note_reads_elsewhere(&keys),
             Message::Line(id, message) => self.handle_line(from, id, message),
-            // Only their own lane keeps them in order.
-            Message::Commit(_) => {}
+            // Only their own lane keeps commits in order.
+            Message::Commit(_) | Message::Layout => {}
         }
     }
 
@@ -221,6 +247,14 @@ impl WritePath {
                 }
                 response
             }
+            Request::Serve(service, question) => {
+                let Some(shards) = self.shards.upgrade() else { return };
+                let this = Arc::clone(self);
+                return shards.answer(from, service, &question, move |answer| {
+                    let response = Response::Told(answer.into_iter().collect());
+                    this.mail.send(from, lane, Message::Response(id, Box::new(response)));
+                });
+            }
             Request::Ask(question) => {
                 Response::Told(programs.map(|it| it.answer(&question)).into_iter().collect())
             }
@@ -246,8 +280,10 @@ impl WritePath {
         loop {
             let packets = self.take_packets(from);
             let Some((first, arrived)) = packets.first() else { return };
-            let (life, caller) =
-                (first.life, Caller { node: Some(from), waited: arrived.elapsed() });
+            let (life, caller) = (
+                first.life,
+                Caller { node: Some(from), waited: arrived.elapsed(), shard: self.shard },
+            );
             let mut commits = Vec::new();
             for (packet, _) in packets {
                 match packet.message {
@@ -367,7 +403,12 @@ impl WritePath {
         let Some((ack, applied)) = sender.ack.take() else { return };
         let (in_sync_term, delay) = (home.map_or(0, |home| home.term), applied.elapsed());
         sender.acknowledged = Some(Instant::now());
-        self.mail.send(to, Lane::Writes, Message::Ack(Ack { in_sync_term, delay, ..ack }));
+        let (gained, sealed) = (state.gained, self.state.sealed.load(Ordering::SeqCst));
+        self.mail.send(
+            to,
+            Lane::Writes,
+            Message::Ack(Ack { in_sync_term, gained, sealed, delay, ..ack }),
+        );
     }
 
     /// Says where this node stands, even if there is no new commit.
@@ -398,7 +439,7 @@ impl WritePath {
 
     /// Fetches what this node lacks of the data of the home node, unless it is in sync. It is in sync afterwards if it has applied
     /// every commit since before that began.
-    pub(super) fn get_in_sync(self: &Arc<Self>) {
+    pub(crate) fn get_in_sync(self: &Arc<Self>) {
         let Some(home) = self.role.view().counts_for.filter(|home| home.node != self.mail.me)
         else {
             return;
@@ -413,7 +454,9 @@ impl WritePath {
                 && !self.replica.is_full()
                 && !self.mail.has_relay(home.node)
         };
-        if state.is_comparing || state.in_sync_with() == Some(home) || !is_able() {
+        let gained = self.gained();
+        let is_in_sync = state.in_sync_with() == Some(home) && state.gained >= gained;
+        if state.is_comparing || is_in_sync || !is_able() {
             return;
         }
         state.is_comparing = true;
@@ -438,13 +481,15 @@ impl WritePath {
                 let mut state = this.state.inbox.state.lock();
                 state.is_comparing = false;
                 if has_worked == Some(true) {
-                    state.fetched = Some((home, received.gap()));
+                    (state.fetched, state.gained) = (Some((home, received.gap())), gained);
                     this.acknowledge_position(&mut state, home.node);
                 }
             }
             // It may be applying entries, which must not be interrupted.
             if has_worked.is_none() {
                 fetching.await;
+            } else if gained < this.gained() {
+                this.get_in_sync();
             }
         });
     }
@@ -452,6 +497,9 @@ impl WritePath {
     /// Fetches in one pass what a member has and this node lacks. Returns whether this node has all of it now.
     pub(super) async fn catch_up_with(&self, member: NodeId) -> bool {
         let remembered = async {
+            if self.shard != ShardId::EVERYONE {
+                return;
+            }
             let response = self.mail.ask(member, Request::Remembered, self.role.timeout).await;
             if let Some(Response::Told(messages)) = response {
                 self.deliver(&messages);
@@ -463,7 +511,7 @@ impl WritePath {
     /// The same for the data alone.
     pub(super) async fn pull_from(&self, member: NodeId) -> bool {
         let Some(peer) = self.members.view().get(member).map(Peer::from) else { return false };
-        let pulled = self.anti_entropy.pull_once(&peer).await;
+        let pulled = self.anti_entropy.pull_once(&peer, self.shard).await;
         pulled
             .inspect_err(
                 |error| tracing::debug!(peer = %member, %error, "cannot catch up with a member"),

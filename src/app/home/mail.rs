@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use crate::app::membership::members::Members;
+use crate::domain::layout::ShardId;
 use crate::domain::{Liveness, LogRateLimiter, MemberView, NodeId, Phase};
 use crate::ports::{Lane, Message, Packet, Peer, PeerTransport, Relay, Request, Response};
 
@@ -25,6 +27,9 @@ pub(crate) struct Mail {
     pub(crate) me: NodeId,
     /// Tells this process from others with the same id.
     pub(crate) life: u64,
+    shard: ShardId,
+    /// How many commands were sent to other nodes, in all shards.
+    pub(crate) forwarded: Arc<AtomicU64>,
     members: Arc<Members>,
     transport: Arc<dyn PeerTransport>,
     /// The relay to each member that needs one.
@@ -72,6 +77,8 @@ impl Mail {
         Self {
             me: members.me(),
             life,
+            shard: ShardId::EVERYONE,
+            forwarded: Arc::default(),
             members,
             transport,
             routes: ArcSwap::default(),
@@ -79,6 +86,12 @@ impl Mail {
             requests: Mutex::new(Requests { last: life, ..Requests::default() }),
             late_call_lines: Mutex::new((Instant::now(), LogRateLimiter::default())),
         }
+    }
+
+    /// The mail of another shard on the same node.
+    pub(crate) fn sibling(&self, shard: ShardId) -> Self {
+        let new = Self::new(self.life, Arc::clone(&self.members), Arc::clone(&self.transport));
+        Self { shard, forwarded: Arc::clone(&self.forwarded), ..new }
     }
 
     pub(crate) fn has_relay(&self, id: NodeId) -> bool {
@@ -109,12 +122,13 @@ impl Mail {
         unsent
     }
 
-    pub(super) const fn packet(&self, lane: Lane, message: Message) -> Packet {
-        Packet { from: self.me, life: self.life, lane, relay: Relay::None, message }
+    pub(crate) fn packet(&self, lane: Lane, message: Message) -> Packet {
+        let (shard, layout) = (self.shard, self.members.ownership().layout().id.version);
+        Packet { from: self.me, life: self.life, shard, layout, lane, relay: Relay::None, message }
     }
 
     /// Hands a packet to the transport, as it is. Returns the members to which it was certainly not sent.
-    pub(super) fn post(&self, to: impl Iterator<Item = NodeId>, packet: &Packet) -> Vec<NodeId> {
+    pub(crate) fn post(&self, to: impl Iterator<Item = NodeId>, packet: &Packet) -> Vec<NodeId> {
         let (view, mut peers, mut unsent) = (self.members.view(), Vec::new(), Vec::new());
         for id in to {
             match view.get(id).filter(|member| member.phase != Phase::Left) {

@@ -12,14 +12,18 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::app::write::write_path::{Failure, WritePath};
+use crate::domain::layout::ShardId;
 use crate::domain::{
-    Eviction, Health, Home, HomeRole, NodeId, Phase, Placement, Reason, RoleAction, RoleMessage,
-    Situation, Timestamp,
+    Eviction, Health, Home, HomeRole, NodeId, Phase, Reason, RoleAction, RoleMessage, Situation,
+    Timestamp,
 };
 use crate::ports::{ClientError, FailoverError, Lane, Message, Relay, Request, Response};
 
 /// How long an operator waits for the next home node.
 const NEXT_HOME_WITHIN: Duration = Duration::from_secs(5);
+
+/// The first owner of a shard gets the role back when it has been in sync for so many times `failover_timeout`.
+const GIVEN_BACK_AFTER: u32 = 10;
 
 pub(crate) struct Role {
     /// `failover_timeout`.
@@ -46,6 +50,8 @@ struct State {
     lost: BTreeMap<NodeId, Instant>,
     /// How much time for long runs the members were told of.
     told_time: Duration,
+    /// The last home node, if it has failed.
+    failed: Option<NodeId>,
 }
 
 /// What the write path needs to know of the role.
@@ -143,22 +149,38 @@ impl WritePath {
         let mut state = self.role.state.lock();
         let (situation, max_drift) =
             (self.situation(state.saved_term), self.replica.hlc.max_drift());
-        state.role = Some(HomeRole::new(self.mail.me, self.role.timeout, max_drift, &situation));
+        let role = HomeRole::new(self.mail.me, self.role.timeout, max_drift, &situation);
+        state.role =
+            Some(role.preferring(self.owners.iter().flatten().next().copied(), &situation));
         drop(state);
         self.step_role(HomeRole::tick);
     }
 
-    /// Lets time pass, for as long as the node runs.
+    /// Lets time pass, for as long as the node runs and the shard exists.
     pub(crate) async fn run_role(self: Arc<Self>) {
         let mut members = self.members.changes();
-        let mut invalidated = Instant::now();
-        loop {
+        let (mut invalidated, mut heir_since) = (Instant::now(), None);
+        while self.role.state.lock().role.is_some() {
             self.role.state.lock().next_tick = None;
-            let pause = self.step_role(HomeRole::tick);
+            let pause = self.step_role(|role, situation| {
+                role.tick(situation);
+                let heir = role.preferred_heir(situation);
+                heir_since = heir.and(heir_since.or(Some(situation.now)));
+                let wait = if self.gained() == 0 {
+                    Duration::ZERO
+                } else {
+                    self.role.timeout * GIVEN_BACK_AFTER
+                };
+                if heir_since.is_some_and(|since| situation.now >= since + wait) {
+                    role.resign(situation, Reason::Layout, heir);
+                }
+            });
             self.pass_hung_log();
             self.get_in_sync();
-            self.expire_waiters();
-            self.invalidate_while_behind(&mut invalidated);
+            if self.shard == ShardId::EVERYONE {
+                self.expire_waiters();
+                self.invalidate_while_behind(&mut invalidated);
+            }
             tokio::select! {
                 biased;
                 () = self.role.hurry.notified() => {}
@@ -166,6 +188,28 @@ impl WritePath {
                 () = sleep(pause) => {}
             }
         }
+    }
+
+    /// The shard is gone.
+    pub(crate) fn end_role(&self) {
+        let mut state = self.role.state.lock();
+        state.role = None;
+        self.role.view.store(Arc::default());
+        self.end_term();
+        self.role.changed.notify_waiters();
+    }
+
+    /// An owner has told this node, which is none, who the home node is.
+    pub(super) fn note_home(&self, from: NodeId, home: NodeId, lost: Option<NodeId>) {
+        let Some(shards) = self.shards.upgrade() else { return };
+        *self.state.told_home.lock() = Some(home);
+        if from == home {
+            shards.avoid(home, Duration::ZERO);
+        }
+        if let Some(lost) = lost {
+            self.mail.abandon_calls(lost);
+        }
+        shards.changed.notify_waiters();
     }
 
     fn forget_former_members(&self) {
@@ -178,7 +222,7 @@ impl WritePath {
 
     fn situation(&self, saved_term: u64) -> Situation {
         let (view, hlc) = (self.members.view(), &self.replica.hlc);
-        let placement = Placement::of(&view);
+        let placement = self.placement(&view);
         Situation {
             now: self.role.now(),
             clock: hlc.now(),
@@ -199,9 +243,12 @@ impl WritePath {
     fn health(&self) -> Health {
         let (log, timeout) = (&self.replica.log_health, self.role.timeout);
         let (waited, memory) = (log.waited(), self.memory.own());
-        // A cache evicts down to the smallest limit, so no other member has more room.
-        let has_reached =
-            |percent| memory.has_reached(percent) && self.memory.eviction() == Eviction::None;
+        // A cache evicts down to the smallest limit, so no other member has more room. In a shard, one full owner stops all.
+        let has_reached = |percent| {
+            memory.has_reached(percent)
+                && self.memory.eviction() == Eviction::None
+                && self.owners.is_none()
+        };
         if waited >= timeout * 9 / 10 || log.has_failed_within(timeout) || self.replica.is_full() {
             Health::Bad(Reason::Disk)
         } else if has_reached(99) {
@@ -246,7 +293,17 @@ impl WritePath {
         }
         if is_me && view.is_ready && !self.role.view().is_ready {
             // A late write of an earlier term must not replace increments of this one.
-            self.replica.hlc.begin_new_shares();
+            self.begin_new_shares();
+            let members = self.members.view();
+            let others = members
+                .peers()
+                .map(|it| it.id)
+                .filter(|id| !self.placement(&members).includes(*id));
+            self.mail.send_all(
+                &others.collect::<Vec<_>>(),
+                Lane::Control,
+                Message::Home(self.mail.me, state.failed),
+            );
         }
         let before = self.role.view.swap(Arc::clone(&view));
         self.note_change(state, (&before, &view), reason);
@@ -254,12 +311,14 @@ impl WritePath {
             self.act(action);
         }
 
-        let total = self.state.long_runs.total();
+        let total = self.state.long_runs.own_total();
         let more = total.saturating_sub(std::mem::replace(&mut state.told_time, total));
-        if is_me && !more.is_zero() {
+        // In a partitioned cluster, any node may be running commands for others.
+        let runs_commands = is_me || self.members.is_partitioned();
+        if runs_commands && self.shard == ShardId::EVERYONE && !more.is_zero() {
             self.mail.send_all(&situation.peers, Lane::Control, Message::MoreTime(more));
         }
-        self.members.note_term(view.term);
+        self.members.note_term(self.shard, view.term);
         if view.term > state.saved_term && !situation.voters.is_empty() && !state.is_saving {
             state.is_saving = true;
             self.tasks.spawn(Arc::clone(self).save_term(view.term));
@@ -287,6 +346,9 @@ impl WritePath {
         let is_lost = matches!(reason, Reason::Silent | Reason::Closed | Reason::Disk);
         if let Some(old) = before.home.filter(|old| is_lost && Some(old.node) != home) {
             state.lost.insert(old.node, now + self.role.timeout / 5);
+            state.failed = Some(old.node).filter(|it| *it != self.mail.me);
+        } else if view.is_ready {
+            state.failed = None;
         }
         state.lost.retain(|node, _| Some(*node) != home);
         for (node, _) in state.lost.iter().filter(|(_, until)| now >= **until) {
@@ -295,11 +357,13 @@ impl WritePath {
         state.lost.retain(|_, until| now < *until);
         let seen = |view: &RoleView| (view.home, view.counts_for, view.is_ready, view.is_orphan);
         if seen(before) != seen(view) {
+            self.shards.upgrade().iter().for_each(|it| it.changed.notify_waiters());
             self.role.changed.notify_waiters();
         }
     }
 
     fn act(self: &Arc<Self>, action: RoleAction) {
+        let owners = self.owners.as_ref().map(tracing::field::debug);
         match action {
             RoleAction::Send { to, relay, message } => {
                 let mut packet = self.mail.packet(Lane::Control, Message::Role(message));
@@ -320,12 +384,15 @@ impl WritePath {
                     });
                 });
             }
+            RoleAction::Changed(None, reason @ Reason::Layout) => {
+                tracing::info!(%reason, owners, "this node gives up the role of the home node");
+            }
             RoleAction::Changed(None, reason) => {
-                tracing::warn!(%reason, "this node gives up the role of the home node");
+                tracing::warn!(%reason, owners, "this node gives up the role of the home node");
             }
             RoleAction::Changed(Some(Home { node, term }), reason) => {
                 let this_node = node == self.mail.me;
-                tracing::info!(home = %node, term, this_node, %reason, "new home node");
+                tracing::info!(home = %node, term, this_node, %reason, owners, "new home node");
             }
         }
     }
@@ -359,7 +426,7 @@ impl WritePath {
             }
         });
         if has_followers {
-            self.role.wait_until(|view| !view.is_me && view.is_ready).await;
+            self.role.wait_until(|view| !view.is_me && (view.is_ready || view.term == 0)).await;
         }
     }
 

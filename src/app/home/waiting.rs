@@ -29,8 +29,10 @@ pub(crate) struct Waiter {
     keys: Vec<Key>,
     since: Timestamp,
     woken: Arc<Notify>,
-    /// Where it has its place, and when it has to renew it.
-    place: (Option<NodeId>, Instant),
+    /// The home nodes at which it has places, with their keys.
+    places: BTreeMap<NodeId, Vec<Key>>,
+    /// When it has to renew them.
+    due: Instant,
     has_turn: bool,
 }
 
@@ -48,9 +50,9 @@ impl WritePath {
             self.mail.life.wrapping_add(self.state.waiters.count.fetch_add(1, Ordering::Relaxed));
         let (woken, since) = (Arc::new(Notify::new()), self.replica.hlc.now());
         self.state.waiters.clients.lock().insert(id, Arc::clone(&woken));
-        let place = (None, Instant::now());
+        let (places, due) = (BTreeMap::new(), Instant::now());
         let mut waiter =
-            Waiter { path: Arc::clone(self), id, keys, since, woken, place, has_turn: false };
+            Waiter { path: Arc::clone(self), id, keys, since, woken, places, due, has_turn: false };
         waiter.hold(false);
         waiter
     }
@@ -122,23 +124,37 @@ impl WritePath {
 }
 
 impl Waiter {
-    fn home(&self) -> Option<NodeId> {
-        self.path.role.view().home.map(|home| home.node)
+    fn homes(&self) -> BTreeMap<NodeId, Vec<Key>> {
+        let (shards, layout) = (self.path.shards.upgrade(), self.path.members.layout());
+        let mut homes = BTreeMap::<_, Vec<_>>::new();
+        for key in &self.keys {
+            if let Some(home) = shards.as_ref().and_then(|it| it.home_of(layout.shard_of_key(key)))
+            {
+                homes.entry(home).or_default().push(key.clone());
+            }
+        }
+        homes
     }
 
     fn hold(&mut self, is_renewal: bool) {
-        let home = self.home();
-        if self.place.0 != home {
+        let homes = self.homes();
+        for (home, _) in self.places.iter().filter(|(home, keys)| homes.get(home) != Some(keys)) {
             // That node may get the role again.
-            self.send(LineMessage::Leave);
+            self.path.send_line(*home, self.id, LineMessage::Leave);
         }
-        self.place = (home, Instant::now() + WaitingLines::RENEWED_EVERY);
-        self.send(LineMessage::Hold { keys: self.keys.clone(), since: self.since, is_renewal });
+        (self.places, self.due) = (homes, Instant::now() + WaitingLines::RENEWED_EVERY);
+        for (home, keys) in self.places.clone() {
+            self.path.send_line(
+                home,
+                self.id,
+                LineMessage::Hold { keys, since: self.since, is_renewal },
+            );
+        }
     }
 
-    fn send(&self, message: LineMessage) {
-        if let Some(home) = self.place.0 {
-            self.path.send_line(home, self.id, message);
+    fn send(&self, message: &LineMessage) {
+        for home in self.places.keys() {
+            self.path.send_line(*home, self.id, message.clone());
         }
     }
 }
@@ -147,19 +163,19 @@ impl Waiter {
 impl ChangeWaiter for Waiter {
     async fn next(&mut self) {
         if std::mem::take(&mut self.has_turn) {
-            self.send(LineMessage::Pass);
+            self.send(&LineMessage::Pass);
         }
-        let path = Arc::clone(&self.path);
+        let Some(shards) = self.path.shards.upgrade() else { return };
         loop {
-            let changed = path.role.changed.notified();
-            if self.place.0 != self.home() || Instant::now() >= self.place.1 {
+            let changed = shards.changed.notified();
+            if self.places != self.homes() || Instant::now() >= self.due {
                 self.hold(true);
             }
             tokio::select! {
                 biased;
                 () = self.woken.notified() => break,
                 () = changed => {}
-                () = sleep_until(self.place.1) => {}
+                () = sleep_until(self.due) => {}
             }
         }
         self.has_turn = true;
@@ -169,6 +185,6 @@ impl ChangeWaiter for Waiter {
 impl Drop for Waiter {
     fn drop(&mut self) {
         self.path.state.waiters.clients.lock().remove(&self.id);
-        self.send(LineMessage::Leave);
+        self.send(&LineMessage::Leave);
     }
 }

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::domain::{Key, KeyedEntry, Part, Policy, Timestamp, Value};
+use crate::domain::{Key, KeyedEntry, Part, Policy, Record, Timestamp, Value};
 use crate::ports::{
     CallerHooks, ClientError, DeliveryStats, Effect, Hook, OpKind, Operation, Origin,
 };
@@ -163,6 +163,20 @@ impl HookChain {
         if self.own.watches_reads {
             self.after(&read_of(key), if found { Effect::Found } else { Effect::NotFound });
         }
+    }
+
+    /// Asks and tells the hooks about a client's read of each of these keys.
+    pub(crate) async fn read_all(&self, records: &[Record]) -> Result<(), ClientError> {
+        if self.is_empty() && self.has_no_veto_hooks() {
+            return Ok(());
+        }
+        for record in records {
+            let key = Key::of_record(record);
+            self.before(read_of(&key)).await?;
+            self.after_read(&key, true);
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
     }
 
     /// The hooks that want to be told again what is in the log, and from which time on.

@@ -13,12 +13,14 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::app::layout::shards::Shards;
 use crate::app::membership::members::Members;
 use crate::app::repair::anti_entropy::{AntiEntropy, Compared, DifferenceCheck};
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::lifecycle::{Lifecycle, LifecycleStage};
+use crate::domain::layout::Shard;
 use crate::domain::{Contact, InternalKey, Member, NodeId, Phase, RoundSummary, Start};
-use crate::ports::{LogError, Peer};
+use crate::ports::{Clock, LogError, Peer};
 
 use super::announcer::Announcer;
 use super::round::Round;
@@ -44,6 +46,7 @@ pub(crate) struct Joining {
     pub(crate) anti_entropy: Arc<AntiEntropy>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) replica: Arc<Replica>,
+    pub(crate) shards: Arc<Shards>,
     /// The members that this node knew before its start.
     pub(crate) remembered: BTreeSet<NodeId>,
 }
@@ -111,13 +114,18 @@ impl Joining {
                 backoff = BACKOFF_MAX.min(backoff * 2);
                 continue;
             }
+            self.drop_foreign_layout(&round).await;
             self.members.start_announcing_horizon(generation);
+            let compared_since = self.replica.hlc.time().uptime();
             let contacts = self.compare(&mut round).await;
             let mut round_summary = self.summarize_round(&round, contacts, wait_timed_out);
             self.wait_for_calls(&mut round_summary).await;
             if self.start.is_complete(self.members.me(), &round_summary)
+                && self.has_shards(&mut round, &round_summary, compared_since).await
                 && self.complete(generation).await
             {
+                let is_first = self.start == Start::Join && round.joined().next().is_none();
+                self.members.set_founder(self.start == Start::Bootstrap || is_first);
                 let members = self.members.view().replicas().count();
                 tracing::info!(members, compared = round_summary.answered.len(), "ready");
                 return;
@@ -129,6 +137,45 @@ impl Joining {
             tokio::time::sleep(backoff).await;
             backoff = BACKOFF_MAX.min(backoff * 2);
         }
+    }
+
+    /// A newcomer gives up a layout that no member of its new cluster has.
+    async fn drop_foreign_layout(&self, round: &Round) {
+        let (origin, states) = (self.members.layout().id.origin, self.members.peer_states());
+        let is_foreign = round.joined().next().is_some()
+            && round.joined().all(|id| states.layout_of(id).origin != origin);
+        if self.start == Start::Join && origin != 0 && is_foreign {
+            self.shards.reset().await;
+        }
+    }
+
+    /// Whether this node has the data of each of its shards. If so, it takes the horizon of the members.
+    async fn has_shards(&self, round: &mut Round, summary: &RoundSummary, since: Duration) -> bool {
+        let (layout, me, states) =
+            (self.members.layout(), self.members.me(), self.members.peer_states());
+        if !layout.is_partitioned() || self.members.view().has_joined() {
+            return true;
+        }
+        let horizon = round.joined().map(|id| states.horizon_of(id)).max().unwrap_or_default();
+        let start = if self.members.is_old_copy() { Start::Rejoin } else { self.start };
+        for shard in layout.shards().values().filter(|it| it.owners.contains(&me)) {
+            let (mut joined, mut missing) = (0, Vec::new());
+            for id in shard.owners.iter().filter(|id| **id != me && !layout.is_lost(**id)) {
+                match summary.answered.iter().find(|it| it.id == *id) {
+                    Some(it) if it.phase == Phase::Joining => {}
+                    Some(it) if it.compared && states.horizon_of(*id) == horizon => joined += 1,
+                    _ => missing.push(id.to_string()),
+                }
+            }
+            if !start.has_shard(shard.owners.len() - 1, joined, missing.len()) {
+                round.failure = Some(format!(
+                    "waiting for {}, which hold the same partitions",
+                    missing.join(", ")
+                ));
+                return false;
+            }
+        }
+        self.replica.certify(horizon, since).await.is_ok()
     }
 
     /// Drops what only applied among the members that this node was with before.
@@ -264,7 +311,13 @@ impl Joining {
             std::cmp::Reverse(self.members.peer_states().horizon_of(member.id))
         });
         for member in in_turn {
-            let needed = !(newcomer && any_joined) || member.phase == Phase::Joined;
+            let is_orphaned = |shard: &Shard| {
+                shard.owners.contains(&member.id)
+                    && !round.joined().any(|id| shard.owners.contains(&id))
+            };
+            let needed = !(newcomer && any_joined)
+                || member.phase == Phase::Joined
+                || self.members.layout().shards().values().any(is_orphaned);
             let found =
                 if needed { self.compare_with(round, &member).await } else { Compared::Different };
             contacts.push(Contact {

@@ -1,7 +1,7 @@
 //! The identity of this node. It is read from the metadata, and its generation rises by one before the node serves.
 
 use crate::domain::{LocalData, NodeId, Phase};
-use crate::ports::{MetadataError, MetadataStore, NodeMetadata};
+use crate::ports::{LayoutMetadata, MetadataError, MetadataStore, NodeMetadata};
 
 /// A node as it was when it last ran. Reading it changes nothing. [`claim`](Self::claim) begins the next generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +36,7 @@ impl Identity {
             members: Vec::new(),
             term: 0,
             replacements: Vec::new(),
+            layout: LayoutMetadata::default(),
         });
         Ok(Self { metadata, last_phase })
     }
@@ -118,6 +119,7 @@ mod tests {
             members: Vec::new(),
             term: 0,
             replacements: Vec::new(),
+            layout: LayoutMetadata::default(),
         };
         let mut metadata = MockMetadataStore::new();
         metadata.expect_load().returning(move || Ok(Some(last.clone())));

@@ -3,22 +3,26 @@
 //! Readers take a snapshot without waiting. Changes are made on a copy, one at a time. Code that must act on
 //! changed records, for example to save or spread them, waits on [`Members::changes`].
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::app::replica::fence::Horizon;
+use crate::domain::layout::{Layout, Ownership, ShardId};
 use crate::domain::{
-    CannotForget, ClusterRelation, Completeness, Forgotten, Liveness, Member, MemberView,
+    CannotForget, ClusterRelation, Completeness, Forgotten, Key, Liveness, Member, MemberView,
     MemoryLimit, NodeId, Phase, RecordChange, Start, Timestamp,
 };
 use crate::ports::{
-    Announcement, HandshakeError, MetadataError, MetadataStore, NodeMetadata, ProtocolRange,
+    Announcement, HandshakeError, LayoutMetadata, MetadataError, MetadataStore, NodeMetadata,
+    ProtocolRange,
 };
 
 use super::announcement_result::AnnouncementResult;
@@ -57,6 +61,15 @@ pub(crate) struct Members {
     completeness: Mutex<Completeness>,
     /// The term that is saved with the members.
     term: AtomicU64,
+    ownership: ArcSwap<Ownership>,
+    /// What is saved with the members. A layout is used only after that.
+    to_save: Mutex<LayoutMetadata>,
+    /// A member that has a later layout, and its version.
+    later_layout: watch::Sender<Option<(NodeId, u64)>>,
+    is_founder: AtomicBool,
+    is_old_copy: AtomicBool,
+    /// The last generation in which this node has been without strays.
+    without_strays: Mutex<Option<u64>>,
 }
 
 impl Members {
@@ -88,11 +101,95 @@ impl Members {
             behind_since: Mutex::default(),
             completeness: Mutex::new(completeness),
             term: AtomicU64::new(remembered.term),
+            ownership: ArcSwap::from_pointee(Ownership::new(
+                remembered.id,
+                Arc::clone(&remembered.layout.layout),
+                BTreeSet::new(),
+            )),
+            to_save: Mutex::new(remembered.layout.clone()),
+            later_layout: watch::Sender::new(None),
+            is_founder: AtomicBool::new(false),
+            is_old_copy: AtomicBool::new(false),
+            without_strays: Mutex::default(),
         }
     }
 
     pub(crate) fn view(&self) -> Arc<MemberView> {
         self.view.load_full()
+    }
+
+    pub(crate) fn ownership(&self) -> Guard<Arc<Ownership>> {
+        self.ownership.load()
+    }
+
+    pub(crate) fn set_ownership(&self, ownership: Ownership) {
+        self.ownership.store(Arc::new(ownership));
+    }
+
+    pub(crate) fn layout(&self) -> Arc<Layout> {
+        Arc::clone(self.ownership().layout())
+    }
+
+    pub(crate) fn is_partitioned(&self) -> bool {
+        self.ownership().layout().is_partitioned()
+    }
+
+    /// Whether this node holds a key, and answers for it.
+    pub(crate) fn serves(&self, key: &Key) -> bool {
+        let ownership = self.ownership();
+        ownership.serves_key(ownership.layout().shard_of_key(key), key)
+    }
+
+    /// Later saves contain this layout.
+    pub(crate) fn note_layout(&self, layout: &Arc<Layout>) {
+        let mut saved = self.to_save.lock();
+        saved.terms.retain(|id, _| layout.shards().contains_key(id));
+        saved.layout = Arc::clone(layout);
+    }
+
+    /// A member has a layout of this version.
+    pub(crate) fn note_layout_of(&self, member: NodeId, version: u64) {
+        if version > 0 && version > self.ownership().layout().id.version {
+            self.later_layout.send_replace(Some((member, version)));
+        }
+    }
+
+    /// Receives members that have a later layout.
+    pub(crate) fn later_layouts(&self) -> watch::Receiver<Option<(NodeId, u64)>> {
+        self.later_layout.subscribe()
+    }
+
+    /// The state of this node as a voter.
+    pub(crate) fn consensus(&self) -> Bytes {
+        self.to_save.lock().consensus.clone()
+    }
+
+    /// Later saves contain this state.
+    pub(crate) fn set_consensus(&self, state: Bytes) {
+        self.to_save.lock().consensus = state;
+    }
+
+    /// Whether this process has founded the cluster.
+    pub(crate) fn is_founder(&self) -> bool {
+        self.is_founder.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_founder(&self, is_founder: bool) {
+        self.is_founder.store(is_founder, Ordering::Release);
+    }
+
+    /// Whether others have known a later generation of this node than its disk did.
+    pub(crate) fn is_old_copy(&self) -> bool {
+        self.is_old_copy.load(Ordering::Acquire)
+    }
+
+    /// Whether it may have strays from a time when the others went on without it.
+    pub(crate) fn may_have_old_strays(&self) -> bool {
+        *self.without_strays.lock() != Some(self.view().me().generation)
+    }
+
+    pub(crate) fn note_no_strays(&self, generation: u64) {
+        *self.without_strays.lock() = Some(generation);
     }
 
     /// The id of this node.
@@ -119,7 +216,9 @@ impl Members {
     /// Receives a new number whenever records have changed.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         let (sender, receiver) = watch::channel(0);
-        self.changes.lock().push(sender);
+        let mut changes = self.changes.lock();
+        changes.retain(|it| !it.is_closed());
+        changes.push(sender);
         receiver
     }
 
@@ -140,6 +239,7 @@ impl Members {
             },
             is_complete: self.is_complete(),
             max_memory: self.limit.load(Ordering::Relaxed),
+            layout: self.layout().id,
         }
     }
 
@@ -196,8 +296,8 @@ impl Members {
         dialled: Option<&str>,
     ) -> AnnouncementResult {
         let mut taken = AnnouncementResult::default();
+        let (sender, layout) = (announcement.sender.id, announcement.layout);
         self.change_records(|view| {
-            let sender = announcement.sender.id;
             taken.meeting = Some(view.meet(&announcement.sender, &announcement.members));
             match taken.meeting {
                 // The sender hears of this cluster in the answer or in the call, and asks to join.
@@ -262,6 +362,7 @@ impl Members {
                     RecordChange::LaterGenerationSeen { generation } => {
                         self.join_again(view, generation);
                         taken.later_generation_seen = true;
+                        self.is_old_copy.store(true, Ordering::Release);
                     }
                 }
             }
@@ -270,6 +371,7 @@ impl Members {
             taken.advanced.extend(departed);
             changed
         });
+        self.note_layout_of(sender, layout.version);
         taken
     }
 
@@ -277,6 +379,7 @@ impl Members {
     fn join_again(&self, view: &mut MemberView, generation: u64) {
         self.announces_horizon.store(false, Ordering::Release);
         self.completeness.lock().restart();
+        self.set_founder(false);
         view.rise_above(generation);
         view.enter(Phase::Joining);
         self.keep_until_joined(Some(Phase::Joining));
@@ -394,8 +497,12 @@ impl Members {
     }
 
     /// Later saves contain this term.
-    pub(crate) fn note_term(&self, term: u64) {
-        self.term.fetch_max(term, Ordering::SeqCst);
+    pub(crate) fn note_term(&self, shard: ShardId, term: u64) {
+        if shard == ShardId::EVERYONE {
+            self.term.fetch_max(term, Ordering::SeqCst);
+        } else {
+            self.to_save.lock().terms.insert(shard, term);
+        }
     }
 
     /// Saves this view. Only one save runs at a time, so the last one contains the last view.
@@ -420,6 +527,7 @@ impl Members {
                 .map(|member| completeness.to_remember(member, &view))
                 .collect(),
             replacements: view.replacements(),
+            layout: self.to_save.lock().clone(),
         }
     }
 

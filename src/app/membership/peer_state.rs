@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::domain::layout::LayoutId;
 use crate::domain::{NodeId, Phase, Timestamp};
 use crate::ports::Announcement;
 
@@ -42,6 +43,7 @@ struct PeerState {
     is_complete: bool,
     /// Its `max_memory`, or 0.
     max_memory: u64,
+    layout: LayoutId,
 }
 
 impl PeerStates {
@@ -53,9 +55,17 @@ impl PeerStates {
         let knows = members.map(|member| member.id).collect();
         let (sender, version) = (announcement.sender.id, announcement.version.clone());
         let (is_complete, max_memory) = (announcement.is_complete, announcement.max_memory);
-        self.stated
-            .lock()
-            .insert(sender, PeerState { horizon, knows, version, is_complete, max_memory });
+        self.stated.lock().insert(
+            sender,
+            PeerState {
+                horizon,
+                knows,
+                version,
+                is_complete,
+                max_memory,
+                layout: announcement.layout,
+            },
+        );
         self.note_heard(sender);
         horizon
     }
@@ -84,6 +94,11 @@ impl PeerStates {
     pub(crate) fn limit_of(&self, member: NodeId) -> u64 {
         let limit = self.stated.lock().get(&member).map(|stated| stated.max_memory);
         limit.filter(|limit| *limit > 0).unwrap_or(u64::MAX)
+    }
+
+    /// The layout of a member, as last announced.
+    pub(crate) fn layout_of(&self, member: NodeId) -> LayoutId {
+        self.stated.lock().get(&member).map(|stated| stated.layout).unwrap_or_default()
     }
 
     /// The release that a member runs, as last announced.

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use crate::app::replica::keyspace::{Keyspace, SCANNED_AT_ONCE};
+use crate::domain::layout::PartitionSet;
 use crate::domain::{Eviction, Key, KeyHash, Timestamp, Usage};
 
 /// The most samples for one commit. Only a large value needs more than one.
@@ -34,6 +35,7 @@ impl Evictor {
     pub(crate) fn choose(
         &self,
         store: &Keyspace,
+        partitions: &PartitionSet,
         (policy, now): (Eviction, Timestamp),
         excess: u64,
         mut evict: impl FnMut(&Key) -> bool,
@@ -49,12 +51,14 @@ impl Evictor {
                 if samples == MAX_SAMPLES || empty_laps == 2 {
                     break;
                 }
-                hand.sample(store, (policy, now), &passed);
+                hand.sample(store, partitions, (policy, now), &passed);
                 (samples, empty_laps) = (samples + 1, empty_laps + u32::from(hand.next == 0));
                 continue;
             };
             let record = store.record(&key).filter(|record| {
-                record.usage() == usage && policy.rank(hash, record, now).is_some()
+                partitions.contains(hash.partition())
+                    && record.usage() == usage
+                    && policy.rank(hash, record, now).is_some()
             });
             if record.is_some() && passed.insert(hash) {
                 empty_laps = 0;
@@ -84,11 +88,16 @@ impl Hand {
     fn sample(
         &mut self,
         store: &Keyspace,
+        partitions: &PartitionSet,
         (policy, now): (Eviction, Timestamp),
         passed: &HashSet<KeyHash>,
     ) {
-        let rest = KeyHash::from_u64(self.next)..=*KeyHash::ALL.end();
-        let mut sample: Vec<_> = store.records(rest).take(SCANNED_AT_ONCE).collect();
+        let next = KeyHash::from_u64(self.next);
+        let rest = partitions.hashes().filter(|it| *it.end() >= next);
+        let mut sample: Vec<_> = rest
+            .flat_map(|it| store.records(next.max(*it.start())..=*it.end()))
+            .take(SCANNED_AT_ONCE)
+            .collect();
         let last = sample.get(SCANNED_AT_ONCE - 1);
         self.next = last.map_or(0, |(hash, _)| hash.as_u64().wrapping_add(1));
         sample.retain(|(hash, _)| !passed.contains(hash));

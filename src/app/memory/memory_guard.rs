@@ -1,5 +1,6 @@
 //! `MemoryGuard`: watches the memory of this node, and holds up writes while garbage fills it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::domain::{
     Eviction, Key, Liveness, Member, MemoryState, MemoryUse, Phase, Pressure, QuorumSpec, Record,
     Throttle, Timestamp, has_majority_up,
 };
-use crate::ports::{ClientError, Command, Lane, Lookups, Message};
+use crate::ports::{ClientError, Command, Lane, Lookups, Message, Reach};
 
 use super::evictor::Evictor;
 
@@ -54,6 +55,8 @@ pub(crate) struct MemoryGuard {
     over: Notify,
     troubles: Mutex<Troubles>,
     delayed: AtomicU64,
+    /// The keys that this process has evicted in a partitioned cluster.
+    evicted: AtomicU64,
     /// Hits and misses of the clients of this node.
     lookups: [AtomicU64; 2],
     /// Keys that were read here, for the home node, and their length.
@@ -86,6 +89,7 @@ impl MemoryGuard {
             over: Notify::new(),
             troubles: Mutex::default(),
             delayed: AtomicU64::new(0),
+            evicted: AtomicU64::new(0),
             lookups: Default::default(),
             read: Mutex::default(),
         }
@@ -189,12 +193,24 @@ impl MemoryGuard {
         let before = record.usage();
         record.note_use(now);
         if record.usage() != before && self.eviction() != Eviction::None && !is_home() {
-            let (keys, bytes) = &mut *self.read.lock();
-            if *bytes < MAX_READ_BYTES {
-                *bytes += record.key().len() + 8;
-                keys.push(Key::of_record(record));
-            }
+            self.tell_home_of_read(Key::of_record(record));
         }
+    }
+
+    pub(crate) fn tell_home_of_read(&self, key: Key) {
+        let (keys, bytes) = &mut *self.read.lock();
+        if *bytes < MAX_READ_BYTES {
+            *bytes += key.as_bytes().len() + 8;
+            keys.push(key);
+        }
+    }
+
+    pub(crate) fn count_evicted(&self, keys: u32) {
+        self.evicted.fetch_add(keys.into(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn evicted(&self) -> u64 {
+        self.evicted.load(Ordering::Relaxed)
     }
 
     pub(crate) fn count(&self, Lookups { hits, misses }: Lookups) {
@@ -234,7 +250,12 @@ impl WritePath {
         let (guard, mut reported) = (&self.memory, MemoryState::Ok);
         loop {
             let evicts = guard.eviction() != Eviction::None;
-            let interval = if evicts { EVICTION_INTERVAL } else { CHECK_INTERVAL };
+            let layout = self.members.layout();
+            let interval = if evicts || (layout.is_partitioned() && guard.own().has_reached(50)) {
+                EVICTION_INTERVAL
+            } else {
+                CHECK_INTERVAL
+            };
             timeout(interval, guard.over.notified()).await.ok();
             let view = self.members.view();
             self.members.announce_limit(self.live.limits().max_memory);
@@ -242,31 +263,47 @@ impl WritePath {
                 |it: &&Member| it.phase == Phase::Joined && view.liveness(it.id) != Liveness::Down;
             let limits =
                 view.peers().filter(is_up).map(|it| self.members.peer_states().limit_of(it.id));
-            guard.least_limit.store(limits.min().unwrap_or(u64::MAX), Ordering::Relaxed);
+            guard.least_limit.store(
+                limits.min().filter(|_| !layout.is_partitioned()).unwrap_or(u64::MAX),
+                Ordering::Relaxed,
+            );
             let (state, (read, _)) = (guard.state(), std::mem::take(&mut *guard.read.lock()));
             if state != std::mem::replace(&mut reported, state) {
                 report(state, guard.own());
+            }
+            let Some(shards) = self.shards.upgrade() else { return };
+            let mut by_shard = BTreeMap::<_, Vec<_>>::new();
+            for key in read {
+                by_shard.entry(layout.shard_of_key(&key)).or_default().push(key);
+            }
+            for (home, keys) in
+                by_shard.into_iter().filter_map(|(id, keys)| Some((shards.home_of(id)?, keys)))
+            {
+                self.mail.send(home, Lane::Reads, Message::Read(keys));
+            }
+            if layout.is_partitioned() {
+                shards.share_memory().await;
+                continue;
             }
             let home = self.role.view().home;
             if home.is_none_or(|home| home.node != self.mail.me) {
                 // Only the home node knows whether there are keys that expire.
                 guard.evictor.set_stuck(guard.eviction().is_volatile());
             }
-            match home.filter(|_| evicts) {
-                Some(home) if home.node == self.mail.me && guard.shared().excess() > 0 => {
-                    let deadline =
-                        self.state.long_runs.deadline(Instant::now() + self.role.timeout);
-                    let (command, quorum) = (Command::Wait, QuorumSpec::ONE);
-                    let request =
-                        Request { command, quorum, deadline, trace: None, is_local: false };
-                    self.run_here(&request, home.term).await.ok();
-                }
-                Some(home) if home.node != self.mail.me && !read.is_empty() => {
-                    self.mail.send(home.node, Lane::Reads, Message::Read(read));
-                }
-                _ => {}
+            if let Some(home) =
+                home.filter(|it| evicts && it.node == self.mail.me && guard.shared().excess() > 0)
+            {
+                self.evict(home.term).await;
             }
         }
+    }
+
+    /// Runs a batch without a command, as the home node in this term.
+    pub(super) async fn evict(self: &Arc<Self>, term: u64) {
+        let deadline = self.state.long_runs.deadline(Instant::now() + self.role.timeout);
+        let (command, quorum, reach) = (Command::Wait, QuorumSpec::ONE, Some(Reach::NoKeys.into()));
+        let request = Request { command, quorum, deadline, trace: None, is_local: false, reach };
+        self.run_here(&request, term).await.ok();
     }
 
     /// Clients of another node have read these keys.

@@ -4,3 +4,4 @@
 
 pub(crate) mod evictor;
 pub(crate) mod memory_guard;
+pub(crate) mod shard_memory;

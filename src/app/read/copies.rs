@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::app::runtime::settings::peer_call_timeout;
-use crate::domain::{Key, KeyState, KeyType, Liveness, Member, ReadTarget};
+use crate::domain::{Key, KeyState, Liveness, Member, Placement, ReadTarget};
 use crate::ports::{CopyState, KeyCopy, Peer, PeerCall};
 
 use super::read::Reader;
@@ -13,15 +13,22 @@ use super::read::Reader;
 const MEMBERS: usize = 10_000;
 
 impl Reader {
-    /// Asks all members at once, except those that are down. This node comes first.
+    /// Asks all owners at once, except those that are down. This node comes first.
     ///
     /// Of a map or set, it compares the first members only.
-    pub(crate) async fn copies(&self, key: &Key, deadline: Instant) -> Vec<KeyCopy> {
+    pub(crate) async fn copies(
+        &self,
+        key: &Key,
+        is_value: bool,
+        deadline: Instant,
+    ) -> Vec<KeyCopy> {
         let view = self.members.view();
-        let is_plain = key.is_part() || self.replica.key_type(key) == Some(KeyType::Value);
+        let (layout, is_plain) = (self.members.layout(), key.is_part() || is_value);
+        let shard = layout.shard_of_key(key);
+        let placement = Placement::among(&view, layout.owners(shard));
         let members = ReadTarget::Members { key: key.clone(), after: None, limit: MEMBERS };
         let target = if is_plain { key.clone().into() } else { members };
-        let asked = view.peers().cloned().map(|member| {
+        let asked = placement.receivers().cloned().map(|member| {
             let is_down = view.liveness(member.id) == Liveness::Down;
             let target = target.clone();
             async move {
@@ -29,14 +36,17 @@ impl Reader {
                     return (member, Err("the member is down".to_owned()));
                 }
                 let timeout = peer_call_timeout(deadline, self.peer_timeout);
-                let call = PeerCall { timeout, trace: None };
+                let call = PeerCall { timeout, trace: None, shard };
                 let copy = self.transport.read(&Peer::from(&member), target, call).await;
                 (member, copy.map_err(|error| error.to_string()))
             }
         });
         let own = (view.me().clone(), Ok(self.replica.view(&target)));
         let others = join_all(asked).await;
-        self.compared(key, std::iter::once(own).chain(others).collect())
+        self.compared(
+            key,
+            placement.includes(view.me().id).then_some(own).into_iter().chain(others).collect(),
+        )
     }
 
     fn compared(&self, key: &Key, all: Vec<(Member, Result<KeyState, String>)>) -> Vec<KeyCopy> {

@@ -18,18 +18,22 @@ use crate::app::repair::read_repair::ReadRepair;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::settings::peer_call_timeout;
 use crate::app::runtime::tasks::Tasks;
+use crate::domain::layout::ShardId;
 use crate::domain::{
-    Confirmation, Entry, Key, KeyState, KeyType, Liveness, MemberView, NodeId, Progress,
+    Confirmation, Entry, Key, KeyState, Liveness, MemberView, NodeId, Placement, Progress,
     QuorumSpec, ReadQuorum, ReadTarget, Required, TraceContext,
 };
 use crate::ports::{
     Answer, ClientError, MemberListing, MemberPage, Peer, PeerCall, PeerError, PeerTransport,
-    Refusal, Verdict, WaitTimes,
+    Verdict, WaitTimes,
 };
 
 use super::confirmed_read::WriteBack;
 use super::hedge::Hedge;
 use super::quorum_call::{QuorumCall, decide};
+
+/// How long a read waits before it asks again for a key that moves.
+const RETRY_AFTER: Duration = Duration::from_millis(10);
 
 pub(crate) struct Reader {
     pub(crate) members: Arc<Members>,
@@ -56,10 +60,7 @@ impl Reader {
         let (state, read) = self.newest(&target, quorum, deadline, trace).await;
         let now = self.hlc.now();
         let members = state.members(now);
-        let is_value = || self.replica.key_type(&key) == Some(KeyType::Value);
-        if members.is_empty() && state.through.is_none() && is_value() {
-            return Err(Refusal::WrongType.into());
-        }
+
         let expires = state.until().filter(|until| !members.is_empty() && *until > now);
         let answer = Answer { expires, ..read.into() };
         Ok(MemberPage { members, next: state.through, answer })
@@ -86,13 +87,16 @@ impl Reader {
         deadline: Instant,
         trace: Option<TraceContext>,
     ) -> (KeyState, ReadResult) {
-        let own_copy = self.replica.view(target);
-        if quorum == QuorumSpec::ONE && self.members.view().has_joined() {
+        if quorum == QuorumSpec::ONE
+            && self.members.view().has_joined()
+            && self.members.serves(target.key())
+        {
+            let own_copy = self.replica.view(target);
             let required = QuorumSpec::ONE.among(1);
             return (own_copy, ReadResult { required, achieved: 1, waited: Duration::ZERO });
         }
         // Boxed, so that the future of the short path above needs no room for timers.
-        Box::pin(self.read_from_peers((target.clone(), own_copy), quorum, deadline, trace)).await
+        Box::pin(self.read_from_peers(target, quorum, deadline, trace)).await
     }
 
     /// Reads `key`. Before it answers, it makes sure that as many replicas hold the result as had to answer.
@@ -105,33 +109,41 @@ impl Reader {
         trace: Option<TraceContext>,
     ) -> Answer {
         let target = ReadTarget::from(key);
-        let own_copy = self.replica.view(&target);
         let among = |replicas| Required::to_confirm(quorums.read, quorums.write, replicas);
         Box::pin(async move {
             let since = Instant::now();
-            let mut reading = self.begin((target, own_copy), among, deadline, trace);
-            decide(&mut reading, deadline).await;
-            // What counts here is what the replicas hold, not that they answered.
-            let mut achieved = reading.quorum.holders().len();
-            let newest = reading.quorum.newest().clone();
-            if reading.quorum.progress() == Progress::Met && !newest.is_empty() {
-                let confirmation = Confirmation::of(&reading.quorum);
-                let mut write_back = WriteBack::new(
-                    (Arc::clone(&self.repair), self.hedge.clone(), self.tasks.clone()),
-                    (reading.target.key().whole(), newest),
-                    confirmation,
-                    trace,
-                );
-                decide(&mut write_back, deadline).await;
-                achieved = write_back.achieved();
-                // If one of them does not accept the entry, it becomes a hint.
-                for node in write_back.sent_to() {
-                    reading.quorum.record_repaired(*node);
+            loop {
+                let mut reading = self.ask_owners(&target, among, deadline, trace).await;
+                // What counts here is what the replicas hold, not that they answered.
+                let mut achieved = reading.quorum.holders().len();
+                let newest = reading.quorum.newest().clone();
+                if reading.quorum.progress() == Progress::Met && !newest.is_empty() {
+                    let confirmation = Confirmation::of(&reading.quorum);
+                    let mut write_back = WriteBack::new(
+                        (Arc::clone(&self.repair), self.hedge.clone(), self.tasks.clone()),
+                        (reading.target.key().whole(), newest),
+                        confirmation,
+                        trace,
+                    );
+                    decide(&mut write_back, deadline).await;
+                    achieved = write_back.achieved();
+                    // If one of them does not accept the entry, it becomes a hint.
+                    for node in write_back.sent_to() {
+                        reading.quorum.record_repaired(*node);
+                    }
+                    if !write_back.sent_to().is_empty() && self.members.is_partitioned() {
+                        // The key may have moved on without what was written back.
+                        let again = self.ask_owners(&target, among, deadline, trace).await;
+                        if again.shard != reading.shard {
+                            continue;
+                        }
+                        achieved = achieved.min(again.quorum.achieved());
+                    }
                 }
+                let key = reading.target.key().clone();
+                let (newest, read) = reading.finished(achieved, since);
+                return self.answer(&key, &newest, read);
             }
-            let key = reading.target.key().clone();
-            let (newest, read) = reading.finished(achieved, since);
-            self.answer(&key, &newest, read)
         })
         .await
     }
@@ -153,42 +165,78 @@ impl Reader {
 
     async fn read_from_peers(
         self: &Arc<Self>,
-        (target, own_copy): (ReadTarget, KeyState),
+        target: &ReadTarget,
         quorum: QuorumSpec,
         deadline: Instant,
         trace: Option<TraceContext>,
     ) -> (KeyState, ReadResult) {
         let since = Instant::now();
         let among = |replicas| quorum.among(replicas);
-        let mut reading = self.begin((target, own_copy), among, deadline, trace);
-        decide(&mut reading, deadline).await;
+        let reading = self.ask_owners(target, among, deadline, trace).await;
         let achieved = reading.quorum.achieved();
         reading.finished(achieved, since)
     }
 
+    /// Asks until the quorum is decided. While the key moves, it tries again.
+    async fn ask_owners(
+        self: &Arc<Self>,
+        target: &ReadTarget,
+        required: impl Fn(usize) -> Required,
+        deadline: Instant,
+        trace: Option<TraceContext>,
+    ) -> Reading {
+        loop {
+            let mut reading = self.begin(target, &required, deadline, trace);
+            decide(&mut reading, deadline).await;
+            let may_move = reading.was_refused && self.members.is_partitioned();
+            if !may_move
+                || reading.quorum.progress() == Progress::Met
+                || Instant::now() + RETRY_AFTER >= deadline
+            {
+                return reading;
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+
     fn begin(
         self: &Arc<Self>,
-        (target, own_copy): (ReadTarget, KeyState),
+        target: &ReadTarget,
         required: impl FnOnce(usize) -> Required,
         deadline: Instant,
         trace: Option<TraceContext>,
     ) -> Reading {
         let view = self.members.view();
-        let required = required(view.size());
-        let peers = self.nearest_first(&view);
-        let quorum = if view.has_joined() {
+        let (ownership, own_copy) = (self.members.ownership(), self.replica.view(target));
+        let shard = ownership.layout().shard_of_key(target.key());
+        let placement = Placement::among(&view, ownership.layout().owners(shard));
+        let (required, peers) = (required(placement.size()), self.nearest_first(&view, placement));
+        let is_served = ownership.serves_key(shard, target.key());
+        let was_refused = !is_served && placement.includes(view.me().id);
+        let quorum = if view.has_joined() && is_served {
             ReadQuorum::new(required, view.me().id, own_copy, peers)
         } else {
             ReadQuorum::of_others(required, peers)
         };
         let (reader, replies) = (Arc::clone(self), FuturesUnordered::new());
-        Reading { reader, view, target, quorum, deadline, trace, replies, ahead: Vec::new() }
+        Reading {
+            reader,
+            view,
+            shard,
+            was_refused,
+            target: target.clone(),
+            quorum,
+            deadline,
+            trace,
+            replies,
+            ahead: Vec::new(),
+        }
     }
 
     /// The replicas worth asking: those not known to be down, ordered by their usual round-trip time.
-    fn nearest_first(&self, view: &MemberView) -> Vec<NodeId> {
-        let up = |id: &NodeId| *id != view.me().id && view.liveness(*id) != Liveness::Down;
-        let mut peers: Vec<_> = view.replicas().filter(up).collect();
+    fn nearest_first(&self, view: &MemberView, placement: Placement<'_>) -> Vec<NodeId> {
+        let up = |id: &NodeId| view.liveness(*id) != Liveness::Down;
+        let mut peers: Vec<_> = placement.other_owners().filter(up).collect();
         peers.sort_by_key(|id| {
             (view.liveness(*id) == Liveness::Suspect, self.hedge.round_trip(*id))
         });
@@ -241,6 +289,9 @@ type CopyReply = (NodeId, Result<KeyState, PeerError>);
 struct Reading {
     reader: Arc<Reader>,
     view: Arc<MemberView>,
+    shard: ShardId,
+    /// Whether an owner does not serve the key in that shard.
+    was_refused: bool,
     target: ReadTarget,
     quorum: ReadQuorum,
     deadline: Instant,
@@ -310,8 +361,10 @@ impl Reading {
             }
             Ok(mut copy) => {
                 let whole = self.target.key().whole();
-                let is_old =
-                    |key: &Key, entry: &Entry| self.reader.replica.is_resurrected(key, entry);
+                let is_served = self.reader.members.serves(&whole);
+                let is_old = |key: &Key, entry: &Entry| {
+                    is_served && self.reader.replica.is_resurrected(key, entry)
+                };
                 copy.own.take_if(|own| is_old(&whole, own));
                 copy.lifetime.take_if(|lifetime| is_old(&whole, lifetime));
                 copy.parts.retain(|part, entry| !is_old(part, entry));
@@ -319,6 +372,7 @@ impl Reading {
             }
             Err(error) => {
                 tracing::debug!(peer = %node, %error, "read from a peer failed");
+                self.was_refused |= matches!(error, PeerError::Rejected(_));
                 self.quorum.record_failure(node);
             }
         }
@@ -349,7 +403,7 @@ impl QuorumCall for Reading {
         };
         let (transport, target) = (Arc::clone(&self.reader.transport), self.target.clone());
         let timeout = peer_call_timeout(self.deadline, self.reader.peer_timeout);
-        let call = PeerCall { timeout, trace: self.trace };
+        let call = PeerCall { timeout, trace: self.trace, shard: self.shard };
         self.replies
             .push(Box::pin(async move { (peer.id, transport.read(&peer, target, call).await) }));
         Some(self.reader.hedge.at(id))

@@ -7,7 +7,7 @@
 //! the next comparison finds the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::join;
@@ -17,11 +17,14 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::app::layout::shards::Shards;
 use crate::app::membership::members::Members;
+use crate::app::repair::exchange::Direction;
 use crate::app::runtime::settings::transfer_timeout;
+use crate::domain::layout::{Layout, ShardId};
 use crate::domain::{
-    BUCKETS, Bucket, BucketSet, DigestLevel, Evidence, Group, KeyList, Liveness,
-    MatchingComparison, NodeId, Partition, Phase, Timestamp,
+    Bucket, BucketSet, DigestLevel, Evidence, GROUP_BUCKETS, Group, KeyList, Liveness,
+    MatchingComparison, NodeId, Phase, Timestamp,
 };
 use crate::ports::{Announcement, Clock, ComparisonStats, LogError, NotCertified, Peer, PeerError};
 
@@ -66,6 +69,8 @@ pub(crate) enum Compared {
 }
 
 pub(crate) struct AntiEntropy {
+    /// Weak, because that holds this.
+    pub(crate) shards: OnceLock<Weak<Shards>>,
     members: Arc<Members>,
     exchange_context: ExchangeContext,
     clock: Arc<dyn Clock>,
@@ -87,6 +92,7 @@ impl AntiEntropy {
         clock: Arc<dyn Clock>,
     ) -> Self {
         Self {
+            shards: OnceLock::new(),
             members,
             exchange_context,
             clock,
@@ -187,7 +193,10 @@ impl AntiEntropy {
         if let (Compared::Equal, Some(generation)) = (compared, generation) {
             self.evidence.lock().record(peer.id, MatchingComparison { generation, began, time });
         }
-        if let (Compared::Equal | Compared::Ahead, Some(horizon)) = (compared, peer_horizon) {
+        // In a partitioned cluster, one peer only vouches for a part of the data.
+        if let (Compared::Equal | Compared::Ahead, Some(horizon)) = (compared, peer_horizon)
+            && !self.members.is_partitioned()
+        {
             // The peer holds everything up to its horizon, and this node holds the same.
             match self.exchange_context.replica.certify(horizon, began).await {
                 Err(NotCertified::Log(LogError::DiskFull)) => return Ok(Compared::NoSpace),
@@ -202,15 +211,44 @@ impl AntiEntropy {
 
     /// Fetches in one pass what this node lacks. Afterwards it holds all that the peer held before. Does not wait for other
     /// comparisons, which may be with a peer that hangs.
-    pub(crate) async fn pull_once(&self, peer: &Peer) -> Result<(), PeerError> {
-        let differing = self.differing(peer).await?;
+    pub(crate) async fn pull_once(&self, peer: &Peer, shard: ShardId) -> Result<(), PeerError> {
+        let mut scope = self.common_layout(peer).await?.map(|it| BucketSet::of(&it.kept_by(shard)));
+        scope
+            .iter_mut()
+            .filter(|_| shard == ShardId::EVERYONE)
+            .for_each(|it| it.insert(Bucket::INTERNAL));
+        self.transfer(peer, scope.as_ref(), None, Direction::Fetch).await
+    }
+
+    /// One pass over these buckets, or over all. Fails unless each side has taken what it was given. Not cancel safe.
+    pub(crate) async fn transfer(
+        &self,
+        peer: &Peer,
+        scope: Option<&BucketSet>,
+        peer_horizon: Option<Timestamp>,
+        direction: Direction,
+    ) -> Result<(), PeerError> {
+        let differing = self.differing(peer, scope).await?;
         if differing.is_empty() {
             return Ok(());
         }
-        match self.exchange(peer, differing, None, false).await? {
+        match self.exchange(peer, differing, peer_horizon, direction).await? {
+            ExchangeResult { no_space_there: true, .. } => Err(PeerError::DiskFull),
             ExchangeResult { refused: 0, no_space_here: 0, .. } => Ok(()),
             _ => Err(PeerError::Rejected("this node refuses some of its entries".into())),
         }
+    }
+
+    /// The layout, once both nodes have the later one of theirs. `None` if the cluster is not partitioned.
+    async fn common_layout(&self, peer: &Peer) -> Result<Option<Arc<Layout>>, PeerError> {
+        if !self.members.is_partitioned()
+            && self.members.peer_states().layout_of(peer.id).version == 0
+        {
+            return Ok(None);
+        }
+        let shards = self.shards.get().and_then(Weak::upgrade).ok_or(PeerError::TimedOut)?;
+        shards.align(peer.id, None).await.ok_or(PeerError::TimedOut)?;
+        Ok(Some(self.members.layout()))
     }
 
     /// Asks a member for its horizon, and returns whether this node has reached it. If not, it may hold keys whose tombstones
@@ -263,13 +301,19 @@ impl AntiEntropy {
         for round in 0..MAX_ROUNDS {
             began = now();
             self.exchange_context.count(|counts| counts.rounds += 1);
-            let mut differing = self.differing(peer).await?;
+            let shared =
+                self.common_layout(peer).await?.map(|it| it.shared_by(self.members.me(), peer.id));
+            let mut scope = shared.as_ref().map(BucketSet::of);
+            if let Some(scope) = &mut scope {
+                scope.insert(Bucket::INTERNAL);
+            }
+            let mut differing = self.differing(peer, scope.as_ref()).await?;
             if differing.is_empty() {
                 return Ok((Compared::Equal, began));
             }
             if round > 0 || first == DifferenceCheck::Twice {
                 tokio::time::sleep(RECHECK_DELAY).await;
-                differing = differing.intersection(&self.differing(peer).await?);
+                differing = differing.intersection(&self.differing(peer, scope.as_ref()).await?);
                 if differing.is_empty() {
                     return Ok((Compared::Equal, began));
                 }
@@ -277,7 +321,7 @@ impl AntiEntropy {
             if let Some(horizon) = peer_horizon.filter(|_| round == 0) {
                 self.exchange_context.renew_removals(peer, differing.clone(), horizon).await?;
             }
-            let moved = self.exchange(peer, differing, peer_horizon, true).await?;
+            let moved = self.exchange(peer, differing, peer_horizon, Direction::Both).await?;
             if moved.pulled + moved.pushed + moved.refused > 0 {
                 tracing::info!(peer = %peer.id, pulled = moved.pulled, pushed = moved.pushed,
                     refused = moved.refused, "data synced with a member");
@@ -302,7 +346,11 @@ impl AntiEntropy {
     }
 
     /// The buckets in which this node and the peer differ.
-    async fn differing(&self, peer: &Peer) -> Result<BucketSet, PeerError> {
+    async fn differing(
+        &self,
+        peer: &Peer,
+        scope: Option<&BucketSet>,
+    ) -> Result<BucketSet, PeerError> {
         let theirs = self
             .exchange_context
             .transport
@@ -311,15 +359,23 @@ impl AntiEntropy {
         if theirs == self.exchange_context.replica.store().digest() {
             return Ok(BucketSet::none());
         }
-        let theirs = self.level_digests(peer, DigestLevel::Groups).await?;
-        let ours = DigestLevel::Groups.of(&self.exchange_context.replica.store().bucket_digests());
-        let groups = DigestLevel::differing_groups(&ours, &theirs);
-        let theirs = self.level_digests(peer, DigestLevel::BucketsOf(groups.clone())).await?;
-        Ok(BucketSet::differing(
-            &groups,
-            &self.exchange_context.replica.store().bucket_digests(),
-            &theirs,
-        ))
+        let store = self.exchange_context.replica.store();
+        let groups = (0..=u8::MAX).map(Group::new);
+        let mut groups: Vec<_> =
+            groups.filter(|group| scope.is_none_or(|it| it.has_any_of(*group))).collect();
+        if groups.len() > 1 {
+            let theirs = self.level_digests(peer, DigestLevel::Groups).await?;
+            let differing =
+                DigestLevel::differing_groups(&store.level_digests(&DigestLevel::Groups), &theirs);
+            groups.retain(|group| differing.binary_search(group).is_ok());
+        }
+        if scope.is_some() && groups.is_empty() {
+            return Ok(BucketSet::none());
+        }
+        let level = DigestLevel::BucketsOf(groups.clone());
+        let theirs = self.level_digests(peer, level.clone()).await?;
+        let all = BucketSet::differing(&groups, &store.level_digests(&level), &theirs);
+        Ok(scope.map(|scope| all.intersection(scope)).unwrap_or(all))
     }
 
     async fn level_digests(&self, peer: &Peer, level: DigestLevel) -> Result<Vec<u64>, PeerError> {
@@ -330,18 +386,17 @@ impl AntiEntropy {
         self.exchange_context.transport.level_digests(peer, level, timeout).await
     }
 
-    /// Fetches what the peer holds newer in these buckets. If this node `gives`, it also sends the peer what it lacks.
+    /// Fetches what the peer holds newer in these buckets, or sends it what it lacks, or both.
     async fn exchange(
         &self,
         peer: &Peer,
         mut buckets: BucketSet,
         peer_horizon: Option<Timestamp>,
-        gives: bool,
+        direction: Direction,
     ) -> Result<ExchangeResult, PeerError> {
         self.exchange_context.count(|counts| counts.differing_buckets += buckets.len() as u64);
         let store = self.exchange_context.replica.store();
-        let large = Partition::all()
-            .filter(|it| buckets.has_any(&Bucket::all_of(*it)) && store.is_large(*it));
+        let large = buckets.each_partition().filter(|it| store.is_large(*it));
         // The request for the summaries must stay short.
         for partition in large.take(1_024).collect::<Vec<_>>() {
             let level = DigestLevel::SlicesOf(partition);
@@ -353,14 +408,16 @@ impl AntiEntropy {
         }
         let wanted = buckets.clone();
         let own_keys = self.exchange_context.scans.run(store, move |store| {
-            if !gives {
+            if direction == Direction::Fetch {
                 // Finding its keys is a scan. It only needs to know where it has any.
+                let groups: Vec<_> =
+                    (0..=u8::MAX).map(Group::new).filter(|it| wanted.has_any_of(*it)).collect();
                 return (
                     KeyList::default(),
                     BucketSet::differing(
-                        &(0..=u8::MAX).map(Group::new).collect::<Vec<_>>(),
-                        &store.bucket_digests(),
-                        &vec![0; BUCKETS],
+                        &groups,
+                        &store.level_digests(&DigestLevel::BucketsOf(groups.clone())),
+                        &vec![0; groups.len() * GROUP_BUCKETS],
                     ),
                 );
             }
@@ -371,7 +428,8 @@ impl AntiEntropy {
         let own_keys = own_keys.await;
         let theirs = self.members.peer_states().horizon_of(peer.id);
         let is_certified = theirs > Timestamp::ZERO && theirs >= self.members.horizon();
-        Exchange::new(&self.exchange_context, peer, own_keys, peer_horizon, (is_certified, gives))
+        Exchange::new(&self.exchange_context, peer, own_keys, peer_horizon, is_certified, direction)
+            .among(&self.members)
             .run(&buckets)
             .await
     }

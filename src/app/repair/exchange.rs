@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::app::membership::members::Members;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::settings::transfer_timeout;
 use crate::app::runtime::store_scans::StoreScans;
 use crate::domain::{
-    Bucket, BucketSet, Key, KeyList, KeyedEntry, Part, Summary, SyncAction, Timestamp,
+    Bucket, BucketSet, Key, KeyList, KeyedEntry, Part, Partition, Summary, SyncAction, Timestamp,
 };
 use crate::ports::{
     ApplyError, ComparisonStats, EntryChunk, EntryStream, LogError, MAX_FETCHED, Origin, Peer,
@@ -68,6 +69,16 @@ pub(crate) struct ExchangeResult {
     pub(crate) oldest: Option<Timestamp>,
 }
 
+/// Which way entries go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Both,
+    Fetch,
+    Send,
+    /// Both ways, for partitions that move here, at so many bytes a second.
+    Move(u64),
+}
+
 /// A running exchange with one peer, bucket by bucket.
 pub(crate) struct Exchange<'a> {
     from: &'a ExchangeContext,
@@ -82,8 +93,9 @@ pub(crate) struct Exchange<'a> {
     peer_horizon: Option<Timestamp>,
     /// Whether the peer has a horizon that is not earlier than this node's.
     is_peer_certified: bool,
-    /// Whether the peer is sent what it lacks.
-    gives: bool,
+    direction: Direction,
+    /// Where to look whether the peer is still an owner.
+    members: Option<&'a Members>,
     to_push: Vec<KeyedEntry>,
     to_push_bytes: usize,
     /// Each with the timestamp of its summary.
@@ -98,7 +110,8 @@ impl<'a> Exchange<'a> {
         peer: &'a Peer,
         (own_keys, own_buckets): (KeyList, BucketSet),
         peer_horizon: Option<Timestamp>,
-        (is_peer_certified, gives): (bool, bool),
+        is_peer_certified: bool,
+        direction: Direction,
     ) -> Self {
         Self {
             from,
@@ -108,7 +121,8 @@ impl<'a> Exchange<'a> {
             theirs: HashSet::new(),
             peer_horizon,
             is_peer_certified,
-            gives,
+            direction,
+            members: None,
             to_push: Vec::new(),
             to_push_bytes: 0,
             to_fetch: Vec::new(),
@@ -117,12 +131,18 @@ impl<'a> Exchange<'a> {
         }
     }
 
+    /// An entry that the peer lacks only counts as removed while the peer is an owner. It drops a partition only after all owners
+    /// know that it is none.
+    pub(crate) fn among(self, members: &'a Members) -> Self {
+        Self { members: Some(members), ..self }
+    }
+
     /// Fetches what the peer holds newer in these buckets, and sends it what it lacks. `own_keys` must be the
     /// keys in these buckets.
     pub(crate) async fn run(mut self, buckets: &BucketSet) -> Result<ExchangeResult, PeerError> {
         let held = buckets.intersection(&self.own_buckets);
         let bare = buckets.difference(&held);
-        if !bare.is_empty() {
+        if !bare.is_empty() && self.direction != Direction::Send {
             self.pull_buckets(bare).await?;
         }
         if !held.is_empty() {
@@ -175,6 +195,7 @@ impl<'a> Exchange<'a> {
             }
             self.theirs.insert((theirs.key.clone(), theirs.part));
             match (remedy, ours) {
+                (SyncAction::Take, _) if self.direction == Direction::Send => {}
                 // One value was refused, so the others need not be sent. Removals have a reserve.
                 (SyncAction::Take, _) if self.moved.no_space_here > 0 && !theirs.is_tombstone => {
                     self.moved.no_space_here += 1;
@@ -258,9 +279,16 @@ impl<'a> Exchange<'a> {
         }
         self.take_out(resurrected).await?;
         let stamps: Vec<_> = news.iter().map(|write| write.entry.version.timestamp).collect();
-        let replies = match self.peer_horizon {
-            Some(_) => replica.adopt(news).await,
-            None => replica.apply(news, Origin::Sync).await,
+        let replies = match (self.direction, self.peer_horizon) {
+            (Direction::Move(rate), _) => {
+                let bytes = news.iter().map(KeyedEntry::payload_bytes).sum::<usize>() as u64;
+                self.from.count(|counts| counts.bytes_moved += bytes);
+                let pause =
+                    tokio::time::sleep(Duration::from_micros(bytes * 1_000_000 / rate.max(1)));
+                futures_util::future::join(replica.take_over(news), pause).await.0
+            }
+            (_, Some(_)) => replica.adopt(news).await,
+            (_, None) => replica.apply(news, Origin::Sync).await,
         };
         for (stamp, reply) in stamps.into_iter().zip(replies) {
             match reply {
@@ -281,7 +309,9 @@ impl<'a> Exchange<'a> {
     /// Sends the peer what it lacks in the buckets up to this one.
     async fn push_missing(&mut self, through: Bucket) -> Result<(), PeerError> {
         let mut resurrected = Vec::new();
-        while let Some(key) = self.own_keys.next_if(|key| self.gives && Bucket::of(key) <= through)
+        while let Some(key) = self
+            .own_keys
+            .next_if(|key| self.direction != Direction::Fetch && Bucket::of(key) <= through)
         {
             for ours in self.from.replica.read(&key).into_keyed(&key) {
                 if self.theirs.contains(&(key.clone(), ours.entry.part())) {
@@ -307,6 +337,27 @@ impl<'a> Exchange<'a> {
     }
 
     async fn take_out(&mut self, resurrected: Vec<KeyedEntry>) -> Result<(), PeerError> {
+        if let Some(members) =
+            self.members.filter(|it| !resurrected.is_empty() && it.is_partitioned())
+        {
+            let held = members.layout().held_by(self.peer.id);
+            if resurrected
+                .iter()
+                .any(|it| !it.key.is_internal() && !held.contains(Partition::of(it.key.as_bytes())))
+            {
+                return Err(PeerError::Rejected("the partition has moved".into()));
+            }
+            let was_away =
+                members.may_have_old_strays() || self.peer_horizon > Some(members.horizon());
+            if !was_away && matches!(self.direction, Direction::Send | Direction::Move(_)) {
+                // Clients have removed them during the move. That is no case for the quarantine.
+                tracing::debug!(entries = resurrected.len(), "dropping removed entries of a move");
+                let versions: Vec<_> =
+                    resurrected.into_iter().map(|it| (it.key, it.entry.version)).collect();
+                let dropped = self.from.replica.discard(&versions).await;
+                return dropped.map_err(|error| PeerError::Rejected(error.to_string()));
+            }
+        }
         for ghost in &resurrected {
             self.moved.note(ghost.entry.version.timestamp);
         }
@@ -314,7 +365,9 @@ impl<'a> Exchange<'a> {
     }
 
     async fn give(&mut self, write: KeyedEntry) -> Result<(), PeerError> {
-        if !self.gives || (self.moved.no_space_there && !write.entry.is_tombstone()) {
+        if self.direction == Direction::Fetch
+            || (self.moved.no_space_there && !write.entry.is_tombstone())
+        {
             return Ok(());
         }
         self.to_push_bytes += write.payload_bytes();
@@ -456,7 +509,8 @@ mod tests {
             &peer,
             (own_keys.into_iter().collect(), buckets.clone()),
             peer_horizon,
-            (false, true),
+            false,
+            Direction::Both,
         )
         .run(&buckets)
         .await?;

@@ -96,7 +96,7 @@ impl ReadRepair {
 
     async fn send(&self, peer: &Peer, newest: KeyedEntry, trace: Option<TraceContext>) -> bool {
         let key = newest.key.clone();
-        let call = PeerCall { timeout: self.peer_timeout, trace };
+        let call = PeerCall { trace, ..self.peer_timeout.into() };
         let sent = self.transport.write(peer, newest, call).await.is_ok();
         if !sent {
             self.handoff.note(peer.id, key);

@@ -11,8 +11,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::app::layout::shards::Shards;
 use crate::app::membership::members::Members;
-use crate::app::write::write_path::WritePath;
 use crate::domain::{MemberState, NodeId};
 
 use super::anti_entropy::AntiEntropy;
@@ -29,7 +29,7 @@ pub(crate) struct ReplicationLags {
     members: Arc<Members>,
     handoff: Arc<HintedHandoff>,
     anti_entropy: Arc<AntiEntropy>,
-    writes: Arc<WritePath>,
+    shards: Arc<Shards>,
     /// When each member was last in sync.
     in_sync_at: Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -49,13 +49,13 @@ impl ReplicationLags {
         members: &Arc<Members>,
         handoff: &Arc<HintedHandoff>,
         anti_entropy: &Arc<AntiEntropy>,
-        writes: &Arc<WritePath>,
+        shards: &Arc<Shards>,
     ) -> Self {
         Self {
             members: Arc::clone(members),
             handoff: Arc::clone(handoff),
             anti_entropy: Arc::clone(anti_entropy),
-            writes: Arc::clone(writes),
+            shards: Arc::clone(shards),
             in_sync_at: Mutex::default(),
         }
     }
@@ -77,10 +77,8 @@ impl ReplicationLags {
             && hints == 0
             && self.anti_entropy.is_in_sync(member)
             && self
-                .writes
-                .state
-                .outbox
-                .stats(member)
+                .shards
+                .commit_stats(member)
                 .unanswered_write
                 .is_none_or(|time| time <= SLOW_WRITE);
         let mut in_sync_at = self.in_sync_at.lock();

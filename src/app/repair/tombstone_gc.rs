@@ -16,6 +16,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::app::layout::shards::Shards;
 use crate::app::membership::members::Members;
 use crate::app::memory::memory_guard::MemoryGuard;
 use crate::app::replica::replica::Replica;
@@ -58,6 +59,7 @@ pub(crate) struct TombstoneGc {
     pub(crate) min_absence: Duration,
     pub(crate) max_absence: Duration,
     pub(crate) guard: Arc<MemoryGuard>,
+    pub(crate) shards: Arc<Shards>,
 }
 
 /// What is remembered from one proposal to the next.
@@ -93,7 +95,9 @@ impl TombstoneGc {
             if let Some((last, generation)) = progress.last.take() {
                 progress.last = self.carry_out(last, generation).await;
             }
-            let (began, pressure) = (Instant::now(), self.guard.shared().pressure());
+            self.shards.report_garbage().await;
+            let elsewhere = self.shards.garbage_elsewhere().unwrap_or(Pressure::None);
+            let (began, pressure) = (Instant::now(), self.guard.shared().pressure().max(elsewhere));
             if pressure >= Pressure::Short && self.is_alone() {
                 self.collect_alone().await;
             } else if pressure >= Pressure::Short || began >= due {
@@ -108,7 +112,10 @@ impl TombstoneGc {
     /// Whether this node is a whole cluster. One that is only cut off is not.
     fn is_alone(&self) -> bool {
         let view = self.members.view();
-        view.has_joined() && view.peers().next().is_none() && self.members.is_complete()
+        view.has_joined()
+            && view.peers().next().is_none()
+            && self.members.is_complete()
+            && self.members.layout().shards().len() == 1
     }
 
     /// Drops all tombstones. No other node can have a write in flight.
@@ -174,7 +181,9 @@ impl TombstoneGc {
         else {
             return;
         };
-        progress.last = self.carry_out(proposal, view.me().generation).await;
+        if self.shards.are_owners_equal(&proposal).await {
+            progress.last = self.carry_out(proposal, view.me().generation).await;
+        }
     }
 
     /// Warns about members that are away and may have writes that no other member has.
@@ -227,7 +236,9 @@ impl TombstoneGc {
 
     fn is_worth_it(&self, grace: Duration, pressure: Pressure) -> bool {
         let newest = self.clock.now().as_nanos().saturating_sub(nanos(grace));
-        (pressure >= Pressure::Short || self.replica.store().stats().tombstones > 0)
+        (pressure >= Pressure::Short
+            || self.replica.store().stats().tombstones > 0
+            || self.shards.garbage_elsewhere().is_some())
             && self.advances_horizon_enough(Timestamp::from_nanos(newest), grace)
     }
 

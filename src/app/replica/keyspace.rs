@@ -12,10 +12,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 
+use crate::domain::layout::PartitionSet;
 use crate::domain::{
     Bucket, BucketSet, Cursor, DATABASES, Digest, DigestLevel, Editor, Effect, Entry, Events,
-    Eviction, ExpiryQueue, Floor, InternalKey, Key, KeyChange, KeyHash, KeyList, KeyPage, KeyState,
-    KeyedEntry, MemoryLimit, MemoryUse, Merged, PARTITION_BUCKETS, PARTITIONS, Partition,
+    Eviction, ExpiryQueue, Floor, GROUPS, InternalKey, Key, KeyChange, KeyHash, KeyList, KeyPage,
+    KeyState, KeyedEntry, MemoryLimit, MemoryUse, Merged, PARTITION_BUCKETS, PARTITIONS, Partition,
     ReadTarget, Record, SLICES, StoreStats, Timestamp, Version, split_database,
 };
 use crate::ports::Store;
@@ -37,6 +38,8 @@ const PAUSE: Duration = Duration::from_micros(200);
 /// With more entries, the summaries of one bucket are longer than the digests of all slices.
 const LARGE_PARTITION: u64 = 16_384;
 
+const GROUP_PARTITIONS: usize = PARTITIONS / GROUPS;
+
 type Digests = [u64; PARTITION_BUCKETS];
 
 /// The data of a node.
@@ -44,7 +47,8 @@ pub struct Keyspace {
     store: Arc<dyn Store>,
     /// The lock is held while a record of the partition changes.
     partitions: Box<[Mutex<PartitionState>]>,
-    digest: AtomicU64,
+    /// The digest of each group of buckets. Every comparison in a partitioned cluster needs them.
+    groups: [AtomicU64; GROUPS],
     /// See [`StoreStats::to_array`].
     stats: [AtomicU64; 7],
     keys: [KeyCounts; DATABASES as usize],
@@ -94,9 +98,10 @@ pub(super) struct Frozen {
 }
 
 impl Frozen {
-    pub(super) fn records(self) -> impl Iterator<Item = Record> {
+    pub(super) fn records(self, partitions: PartitionSet) -> impl Iterator<Item = Record> {
         let marks = self.marks;
         let records = Partition::all()
+            .filter(move |it| partitions.contains(*it))
             .flat_map(move |it| self.store.earlier_records(it, |state| state.before_freeze.take()));
         records.map(move |it| {
             marks
@@ -164,7 +169,7 @@ impl Keyspace {
         Self {
             store,
             partitions: (0..PARTITIONS).map(|_| Mutex::default()).collect(),
-            digest: AtomicU64::new(0),
+            groups: [const { AtomicU64::new(0) }; _],
             stats: Default::default(),
             keys: Default::default(),
             marks: Default::default(),
@@ -335,7 +340,7 @@ impl Keyspace {
             }
         });
         let Some(effect) = effect else { return };
-        self.flip(&mut partition, effect.digests());
+        self.flip(hash.partition(), &mut partition, effect.digests());
         let entries = |stats: StoreStats| stats.keys + stats.parts + stats.tombstones;
         partition.entries = partition.entries + entries(effect.after) - entries(effect.before);
         if let Some(records) = partition.records.get_mut(split_database(key.as_bytes()).0 as usize)
@@ -375,9 +380,11 @@ impl Keyspace {
         }
     }
 
-    fn flip(&self, partition: &mut PartitionState, by: &Digests) {
-        partition.digests.iter_mut().zip(by).for_each(|(digest, by)| *digest ^= by);
-        self.digest.fetch_xor(by.iter().fold(0, |all, one| all ^ one), Ordering::Relaxed);
+    fn flip(&self, partition: Partition, state: &mut PartitionState, by: &Digests) {
+        state.digests.iter_mut().zip(by).for_each(|(digest, by)| *digest ^= by);
+        if let Some(group) = self.groups.get(partition.index() / GROUP_PARTITIONS) {
+            group.fetch_xor(by.iter().fold(0, |all, one| all ^ one), Ordering::Relaxed);
+        }
     }
 
     fn count(&self, partition: Partition, key: &Key, effect: &Effect) {
@@ -448,7 +455,7 @@ impl Keyspace {
 
     /// The digest of all entries.
     pub fn digest(&self) -> Digest {
-        Digest::from_u64(self.digest.load(Ordering::Relaxed))
+        Digest::from_u64(self.groups.iter().fold(0, |all, it| all ^ it.load(Ordering::Relaxed)))
     }
 
     /// The digests of all [`BUCKETS`](crate::domain::BUCKETS), by bucket number.
@@ -459,8 +466,17 @@ impl Keyspace {
 
     /// The digests of a level. Those of slices take long.
     pub fn level_digests(&self, level: &DigestLevel) -> Vec<u64> {
-        let DigestLevel::SlicesOf(partition) = level else {
-            return level.of(&self.bucket_digests());
+        let groups = || self.partitions.chunks(GROUP_PARTITIONS);
+        let partition = match level {
+            DigestLevel::Groups => {
+                return self.groups.iter().map(|it| it.load(Ordering::Relaxed)).collect();
+            }
+            DigestLevel::BucketsOf(wanted) => {
+                let partitions =
+                    wanted.iter().filter_map(|it| groups().nth(it.number().into())).flatten();
+                return partitions.map(|it| it.lock().digests).collect::<Vec<_>>().into_flattened();
+            }
+            DigestLevel::SlicesOf(partition) => partition,
         };
         let mut digests = vec![0; SLICES];
         for (hash, record) in self.records(KeyHash::all_of(*partition)) {
@@ -530,16 +546,50 @@ impl Keyspace {
         keys.and_then(|keys| keys.by_partition.get()).map_or(&[], |counts| counts)
     }
 
-    /// A place in a listing, for a random number. The more keys a database has in a partition, the more likely it is there.
-    pub(crate) fn random_place(&self, database: u32, random: u64) -> Cursor {
-        let mut before = random.checked_rem(self.keys_of(database)).unwrap_or_default();
-        let found = self.keys_by_partition(database).iter().position(|count| {
-            let left = before.checked_sub(count.load(Ordering::Relaxed).into());
-            before = left.unwrap_or_default();
-            left.is_none()
-        });
-        let partition = found.and_then(|index| Partition::new(u32::try_from(index).ok()?));
-        partition.map_or_else(Cursor::default, |it| Cursor::of(KeyHash::within(it, random)))
+    /// The number of keys that a database has in these partitions. Until a flush is swept, this costs a scan of them.
+    pub(crate) fn keys_within(&self, database: u32, partitions: &PartitionSet) -> u64 {
+        if partitions.len() == PARTITIONS || self.keys_of(database) == 0 {
+            return self.keys_of(database);
+        }
+        if self.marks.get(database as usize).is_some_and(|mark| mark.unswept().is_some()) {
+            let records = partitions.hashes().flat_map(|it| self.records(it)).map(|(_, it)| it);
+            let records = records.filter(|it| split_database(it.key()).0 == database);
+            return records.map(|it| self.without_flushed(&it).unwrap_or(it).stats().keys).sum();
+        }
+        let counts = self.keys_by_partition(database);
+        partitions
+            .iter()
+            .filter_map(|it| counts.get(it.index()))
+            .map(|it| u64::from(it.load(Ordering::Relaxed)))
+            .sum()
+    }
+
+    /// Those of these partitions in which this node holds any entry of a client.
+    pub(crate) fn used(&self, partitions: &PartitionSet) -> PartitionSet {
+        partitions
+            .iter()
+            .filter(|it| self.partition(*it).lock().records != [0; DATABASES as usize])
+            .collect()
+    }
+
+    /// A place in a listing, for a random number. The more keys a database has in one of these partitions, the more likely it is there.
+    pub(crate) fn random_place(
+        &self,
+        partitions: &PartitionSet,
+        database: u32,
+        random: u64,
+    ) -> Cursor {
+        let mut before =
+            random.checked_rem(self.keys_within(database, partitions)).unwrap_or_default();
+        let found =
+            Partition::all().zip(self.keys_by_partition(database)).find(|(partition, count)| {
+                let count =
+                    count.load(Ordering::Relaxed) * u32::from(partitions.contains(*partition));
+                let left = before.checked_sub(count.into());
+                before = left.unwrap_or_default();
+                left.is_none()
+            });
+        found.map_or_else(Cursor::default, |(it, _)| Cursor::of(KeyHash::within(it, random)))
     }
 
     /// The records with hashes in a range, in order. No lock is held while the caller works on one.
@@ -600,6 +650,19 @@ impl Keyspace {
         limit: usize,
         now: Timestamp,
     ) -> KeyPage {
+        self.list_in(&PartitionSet::all(), database, from, prefix, limit, now)
+    }
+
+    /// The same within these partitions.
+    pub(crate) fn list_in(
+        &self,
+        partitions: &PartitionSet,
+        database: Option<u32>,
+        from: Cursor,
+        prefix: &[u8],
+        limit: usize,
+        now: Timestamp,
+    ) -> KeyPage {
         let (mut page, mut last) = (KeyPage::default(), from);
         let first = KeyHash::from_u64(from.first_hash());
         let databases = database.map_or(0..DATABASES, |only| only..only + 1);
@@ -617,6 +680,10 @@ impl Keyspace {
         while page.next.is_none()
             && let Some(partition) = next_used(next)
         {
+            next = partition.index() + 1;
+            if !partitions.contains(partition) {
+                continue;
+            }
             let (start, end) = KeyHash::all_of(partition).into_inner();
             self.store.scan(start.max(first)..=end, &mut |hash, record| {
                 let place = Cursor::of(hash);
@@ -640,7 +707,6 @@ impl Keyspace {
                 (page.examined, last) = (page.examined + 1, place);
                 true
             });
-            next = partition.index() + 1;
         }
         page
     }
@@ -710,7 +776,7 @@ impl Keyspace {
                         .for_each(|it| *it ^= print);
                 });
             }
-            self.flip(&mut state.lock(), &drift);
+            self.flip(partition, &mut state.lock(), &drift);
             wrong += drift.iter().filter(|drift| **drift != 0).count() as u64;
         }
         wrong
@@ -743,7 +809,8 @@ impl Keyspace {
     pub fn damage(&self, bucket: Bucket, by: u64) {
         let index = bucket.index() % PARTITION_BUCKETS;
         let by = std::array::from_fn(|place| if place == index { by } else { 0 });
-        self.flip(&mut self.partition(bucket.hashes().start().partition()).lock(), &by);
+        let partition = bucket.hashes().start().partition();
+        self.flip(partition, &mut self.partition(partition).lock(), &by);
     }
 }
 

@@ -18,13 +18,15 @@ use crate::app::runtime::lifecycle::Lifecycle;
 use crate::app::runtime::store_scans::StoreScans;
 use crate::app::watching::feed::ChangeFeed;
 use crate::domain::data::bitmap::Bitmap;
+use crate::domain::layout::PartitionSet;
 use crate::domain::{
     Arrival, ClockError, Cursor, DATABASES, Entry, EventClass, Events, Floor, InternalKey, Key,
     KeyChange, KeyHash, KeyPage, KeyState, KeyType, KeyedEntry, Life, Merged, NodeId, Part,
     ReadTarget, Record, ShareId, Timestamp, Value, Version, effective_time, split_database,
 };
 use crate::ports::{
-    ApplyError, Clock, LogError, LogRecord, OpKind, OpLog, Origin, Refusal, Replayed, WriteReply,
+    ApplyError, Clock, LogError, LogRecord, OpKind, OpLog, Origin, Replayed, SnapshotTotals,
+    WriteReply,
 };
 
 use super::fence::{Fence, Horizon};
@@ -209,6 +211,14 @@ impl Replica {
         self.enter(writes, ApplyMode::Adopted).await.0
     }
 
+    /// The same for a partition that moves here. Its entries are old, but not late: its owners have had them.
+    pub(crate) async fn take_over(
+        &self,
+        writes: Vec<KeyedEntry>,
+    ) -> Vec<Result<WriteReply, ApplyError>> {
+        self.enter(writes, ApplyMode::Moved).await.0
+    }
+
     async fn enter(
         &self,
         writes: Vec<KeyedEntry>,
@@ -293,16 +303,28 @@ impl Replica {
     }
 
     /// Some live keys with this prefix (see [`KeyPage::fill`]). Looks at many keys, but not at all.
-    pub(crate) async fn list(&self, from: Cursor, prefix: &[u8], limit: usize) -> KeyPage {
-        let (prefix, now) = (prefix.to_vec(), self.hlc.now());
+    pub(crate) async fn list(
+        &self,
+        partitions: &PartitionSet,
+        from: Cursor,
+        prefix: &[u8],
+        limit: usize,
+    ) -> KeyPage {
+        let (partitions, prefix, now) = (partitions.clone(), prefix.to_vec(), self.hlc.now());
         let list = move |store: &Keyspace| {
-            KeyPage::fill(from, limit, |from, limit| store.list(None, from, &prefix, limit, now))
+            KeyPage::fill(from, limit, |from, limit| {
+                store.list_in(&partitions, None, from, &prefix, limit, now)
+            })
         };
         self.scans.run(&self.store, list).await
     }
 
     /// The live keys with this prefix at one moment, and that moment. `None` if the runtime stops. Cancel safe.
-    pub(crate) async fn snapshot(&self, prefix: Vec<u8>) -> Option<(Timestamp, Vec<Record>)> {
+    pub(crate) async fn snapshot(
+        &self,
+        partitions: PartitionSet,
+        prefix: Vec<u8>,
+    ) -> Option<(Timestamp, Vec<Record>, SnapshotTotals)> {
         let (turn, reading) =
             (Arc::clone(&self.store.freezing).lock_owned().await, self.visibility.read().await);
         let (now, frozen) = (self.hlc.now(), self.store.freeze(turn));
@@ -313,7 +335,11 @@ impl Replica {
                 && it.key_type(now).is_some()
         };
         self.scans
-            .run(&self.store, move |_| Some((now, frozen.records().filter(is_wanted).collect())))
+            .run(&self.store, move |_| {
+                let records: Vec<_> = frozen.records(partitions).filter(is_wanted).collect();
+                let totals = SnapshotTotals::of(&records, now);
+                Some((now, records, totals))
+            })
             .await
     }
 
@@ -346,8 +372,9 @@ impl Replica {
     ) -> Result<Option<WriteReply>, ApplyError> {
         self.lifecycle.check_serves_peers().map_err(ApplyError::NotReady)?;
         let refused = self.fence.refuses(write.effective_time());
-        let refused =
-            refused.filter(|_| way != ApplyMode::Adopted).or(self.store.flush_over(write));
+        let refused = refused
+            .filter(|_| !matches!(way, ApplyMode::Adopted | ApplyMode::Moved))
+            .or(self.store.flush_over(write));
         if way.origin() == Origin::Client && refused.is_none() {
             // This node stamped it a moment ago, so nobody has it already.
             return Ok(None);
@@ -463,7 +490,7 @@ impl Replica {
             notifier.note_writes(writes, way == ApplyMode::Whole);
         }
         // Also for a client's write, because the process may have been suspended since it was stamped.
-        if let Some(oldest) = oldest {
+        if let Some(oldest) = oldest.filter(|_| way != ApplyMode::Moved) {
             self.fence.note_arrival(oldest, self.hlc.time());
         }
     }
@@ -545,13 +572,6 @@ impl Replica {
         self.store.record(key)?.key_type(self.hlc.now())
     }
 
-    /// Refuses a read of the value of a key that has members, and of a member of a key that has a value.
-    pub(crate) fn check_type(&self, cell: &Key) -> Result<(), Refusal> {
-        let is_right =
-            self.key_type(cell).is_none_or(|found| cell.is_part() != (found == KeyType::Value));
-        if is_right { Ok(()) } else { Err(Refusal::WrongType) }
-    }
-
     /// See [`KeyState::is_from_ended_life`].
     pub(crate) fn is_from_ended_life(&self, ours: &KeyedEntry) -> bool {
         let key = &ours.key;
@@ -579,6 +599,15 @@ impl Replica {
 
     /// Removes these versions, durably.
     pub(crate) async fn expunge(&self, versions: &[(Key, Version)]) -> Result<(), LogError> {
+        self.take_out(versions, true).await
+    }
+
+    /// The same for entries that live on at other nodes. Clients that watch are not told.
+    pub(crate) async fn discard(&self, versions: &[(Key, Version)]) -> Result<(), LogError> {
+        self.take_out(versions, false).await
+    }
+
+    async fn take_out(&self, versions: &[(Key, Version)], is_news: bool) -> Result<(), LogError> {
         let record = |(key, version): &(Key, Version)| LogRecord::Expunged {
             key: key.clone(),
             version: *version,
@@ -591,7 +620,7 @@ impl Replica {
         for (key, version) in versions {
             let string = self.store.get(key).filter(Entry::is_page).map(|_| key.whole());
             self.store.change(key, &KeyChange::Expunge(*version));
-            if !key.is_internal() {
+            if is_news && !key.is_internal() {
                 self.feed.note(string.as_ref().unwrap_or(key), || true);
             }
         }
@@ -678,6 +707,8 @@ enum ApplyMode {
     Whole,
     /// From a member with a later horizon than this node's, without the fence.
     Adopted,
+    /// From an owner of a partition that moves here, without the fence.
+    Moved,
 }
 
 impl ApplyMode {
@@ -704,7 +735,7 @@ impl ApplyMode {
             Self::Entering(origin) => origin,
             Self::Commit { .. } => Origin::Replica,
             Self::Whole => Origin::Client,
-            Self::Adopted => Origin::Sync,
+            Self::Adopted | Self::Moved => Origin::Sync,
         }
     }
 }

@@ -117,7 +117,11 @@ mod tests {
     }
 
     fn caller(waited: u64) -> Caller {
-        Caller { node: Some(NodeId::new(2)), waited: Duration::from_millis(waited) }
+        Caller {
+            node: Some(NodeId::new(2)),
+            waited: Duration::from_millis(waited),
+            ..Caller::default()
+        }
     }
 
     /// Makes a node write these keys, after a wait. The last of them may belong to the trace.

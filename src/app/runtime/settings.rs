@@ -107,6 +107,14 @@ pub struct NodeSettings {
     pub slow_log_threshold: Option<Duration>,
     /// How long the home node may be silent before another member takes its role.
     pub failover_timeout: Duration,
+    /// How many copies of each partition a cluster keeps that this node founds. 0 stands for `all`.
+    pub copies: usize,
+    /// Nodes that may fail together have the same one.
+    pub zone: String,
+    /// How long a node may be down before its partitions move to others.
+    pub replace_after: Duration,
+    /// How many bytes a second this node copies in moves.
+    pub transfer_rate: u64,
     /// The random seed for intervals and orders.
     pub random_seed: u64,
     /// Where scans of the store run.
@@ -137,6 +145,10 @@ impl NodeSettings {
             max_absence: Duration::from_secs(7 * 24 * 3_600),
             slow_log_threshold: Some(Duration::from_millis(250)),
             failover_timeout: Duration::from_secs(1),
+            copies: 0,
+            zone: String::new(),
+            replace_after: Duration::from_secs(900),
+            transfer_rate: 32 << 20,
             random_seed: 0,
             scans: StoreScans::Aside,
         }

@@ -1,200 +1,193 @@
 //! `Watcher`: the changes of some keys, for one client.
 //!
-//! First come all matching keys, if the client wants them or has missed too much. Changes that happen meanwhile come
-//! afterwards. So in the end the client knows the present state, whatever happened in between.
+//! It follows one source for each partition, with a [`FeedCursor`]. If a source fails, loses a partition or no longer knows all
+//! changes, it chooses new sources, and the client gets a reset and all keys.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep, timeout};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::app::hooks::chain::HookChain;
-use crate::app::replica::replica::Replica;
-use crate::app::runtime::lifecycle::Lifecycle;
-use crate::domain::{ChangedKey, Cursor, Entry, Found, Key, KeyType, NodeId, ReadTarget};
-use crate::ports::{Change, ChangeStream, Changes, Watch, WatchStart};
+use crate::app::layout::shards::Shards;
+use crate::app::scans::sources::RETRY_AFTER;
+use crate::domain::layout::PartitionSet;
+use crate::domain::{Cursor, NodeId};
+use crate::ports::{Change, ChangeStream, Changes, ClientError, Service, Watch, WatchStart};
 
-/// The maximum number of changes, and of bytes in their values, that are sent together.
-const CHUNK_CHANGES: usize = 256;
-const CHUNK_BYTES: usize = 256 * 1_024;
+use super::feed_cursor::{FeedAnswer, FeedCursor, WAIT};
 
 /// The position of a client that does not have all keys yet. No node knows it, so a client that reconnects with it
 /// gets a reset.
 const INCOMPLETE: &str = "incomplete";
 
-/// How long a call waits for a change.
-const WAIT: Duration = Duration::from_secs(1);
+/// With more sources, a position would be too long for a header.
+const MAX_SOURCES_IN_POSITION: usize = 200;
 
-/// The process whose changes are numbered: a node, and how often it has started.
-pub(crate) type FeedEpoch = (NodeId, u64);
+/// The number of a source, its changes, and its next cursor. `None` if it cannot go on.
+type Polled = Option<(usize, Vec<Change>, FeedCursor)>;
 
 pub(crate) struct Watcher {
-    replica: Arc<Replica>,
-    lifecycle: Arc<Lifecycle>,
-    hooks: Arc<HookChain>,
-    epoch: FeedEpoch,
+    shards: Arc<Shards>,
     prefix: Vec<u8>,
-    /// The number of the next change.
-    next: u64,
-    /// Where the listing of all keys continues, while it runs.
-    listing: Option<Cursor>,
+    /// Names the processes whose changes are numbered, and their partitions.
+    epoch: String,
+    sources: Vec<Source>,
+    /// One for each source. Empty if new sources are needed.
+    polls: FuturesUnordered<BoxFuture<'static, Polled>>,
     /// What the client is told before anything else.
     first: Option<Change>,
-    /// Whether the client is still to be told that it knows everything.
-    is_syncing: bool,
-    /// Keys and members to be sent.
-    keys: VecDeque<ChangedKey>,
-    /// Keys whose members come next.
-    listed: VecDeque<ReadTarget>,
+}
+
+struct Source {
+    node: NodeId,
+    /// The client has all changes before this one. `None` until it has all keys.
+    next: Option<u64>,
 }
 
 impl Watcher {
-    pub(crate) fn new(
-        replica: Arc<Replica>,
-        lifecycle: Arc<Lifecycle>,
-        hooks: Arc<HookChain>,
-        epoch: FeedEpoch,
-        watch: Watch,
-    ) -> Self {
-        let end = replica.feed.turn_on();
-        let mut watcher = Self {
-            replica,
-            lifecycle,
-            hooks,
-            epoch,
-            prefix: watch.prefix,
-            next: end,
-            listing: None,
-            first: None,
-            is_syncing: true,
-            keys: VecDeque::new(),
-            listed: VecDeque::new(),
+    /// Cancel safe.
+    ///
+    /// # Errors
+    /// [`ClientError::NoOwner`].
+    pub(crate) async fn open(shards: Arc<Shards>, watch: Watch) -> Result<Self, ClientError> {
+        let (Watch { prefix, from }, layout) = (watch, shards.layout());
+        let patience = shards.root.live.limits().request_timeout;
+        let open = |node, partitions| {
+            let answer = timeout(
+                patience / 2,
+                ask(&shards, node, FeedCursor::new(partitions, prefix.clone())),
+            );
+            async move {
+                let Ok(FeedAnswer::Changes(_, cursor)) = answer.await else { return None };
+                Some((node, cursor))
+            }
         };
-        match watch.from {
-            WatchStart::Now => {}
-            WatchStart::Beginning => watcher.listing = Some(Cursor::default()),
-            WatchStart::After(position) => match watcher.number_of(&position) {
-                Some(next) => (watcher.next, watcher.is_syncing) = (next, false),
-                None => watcher.reset(),
+        let cursors = shards.gather(PartitionSet::all(), Instant::now() + patience, open).await?;
+        let epoch = match cursors.as_slice() {
+            [(node, only)] if !layout.is_partitioned() => {
+                format!("{node}-{}", only.generation.unwrap_or_default())
+            }
+            all => {
+                let names: Vec<_> =
+                    all.iter().map(|(node, it)| (node, it.generation, &it.partitions)).collect();
+                format!(
+                    "{:016x}",
+                    xxh3_64_with_seed(format!("{names:?}").as_bytes(), layout.id.version)
+                )
+            }
+        };
+        let (numbers, first) = match &from {
+            WatchStart::After(position) => match numbers_in(position, &epoch) {
+                Some(numbers) if numbers.len() == cursors.len() => (numbers, None),
+                _ => (Vec::new(), Some(Change::Reset)),
             },
-        }
-        watcher
-    }
-
-    /// The client has missed changes, so it gets all keys.
-    fn reset(&mut self) {
-        self.next = self.replica.feed.turn_on();
-        self.listing = Some(Cursor::default());
-        (self.first, self.is_syncing) = (Some(Change::Reset), true);
-        self.keys.clear();
-        self.listed.clear();
-    }
-
-    fn position(&self) -> String {
-        let (node, generation) = self.epoch;
-        format!("{node}-{generation}-{}", self.next)
-    }
-
-    /// The number in a position, if it is one of this process.
-    fn number_of(&self, position: &str) -> Option<u64> {
-        let (node, generation) = self.epoch;
-        position.strip_prefix(&format!("{node}-{generation}-"))?.parse().ok()
-    }
-
-    /// Fetches more keys, if none are left. May find none.
-    async fn fetch(&mut self) {
-        if let Some(target) = self.listed.pop_front() {
-            let page = self.replica.view(&target);
-            let members = page.members(self.replica.hlc.now());
-            self.keys.extend(members.into_iter().map(|(member, _)| ChangedKey::from(member)));
-            if let (ReadTarget::Members { key, limit, .. }, Some(_)) = (target, &page.through) {
-                self.listed.push_front(ReadTarget::Members { key, after: page.through, limit });
+            WatchStart::Now | WatchStart::Beginning => (Vec::new(), None),
+        };
+        let mut this = Self {
+            shards,
+            prefix,
+            epoch,
+            sources: Vec::new(),
+            polls: FuturesUnordered::new(),
+            first,
+        };
+        for (index, (node, mut cursor)) in cursors.into_iter().enumerate() {
+            let next = numbers.get(index).copied();
+            match next {
+                Some(next) => (cursor.next, cursor.is_syncing) = (next, false),
+                None => cursor.listing = (from != WatchStart::Now).then(Cursor::default),
             }
-        } else if let Some(cursor) = self.listing {
-            let page = self.replica.list(cursor, &self.prefix, CHUNK_CHANGES).await;
-            self.listing = page.next;
-            for key in page.keys {
-                if self.replica.key_type(&key) == Some(KeyType::Value) {
-                    self.keys.push_back(key.into());
-                } else {
-                    self.list_members(key);
+            this.sources.push(Source { node, next });
+            this.poll(index, node, cursor);
+        }
+        Ok(this)
+    }
+
+    /// Asks a source for its next changes. A short failure, as in the switch of a move, costs the client no reset.
+    fn poll(&mut self, index: usize, node: NodeId, cursor: FeedCursor) {
+        let shards = Arc::clone(&self.shards);
+        self.polls.push(Box::pin(async move {
+            let retried = async {
+                let mut failed = None;
+                while failed.is_none_or(|since: Instant| since.elapsed() < WAIT) {
+                    match ask(&shards, node, cursor.clone()).await {
+                        FeedAnswer::Changes(changes, next) => return Some((index, changes, next)),
+                        FeedAnswer::Missed => break,
+                        FeedAnswer::Unavailable => failed = failed.or(Some(Instant::now())),
+                    }
+                    sleep(RETRY_AFTER).await;
                 }
-            }
-        } else if !self.is_syncing {
-            let changed = self.replica.feed.since(self.next, CHUNK_CHANGES);
-            match tokio::time::timeout(WAIT, changed).await {
-                Ok(Some((keys, next))) => {
-                    let matching =
-                        |changed: &ChangedKey| changed.key.as_bytes().starts_with(&self.prefix);
-                    self.keys.extend(keys.into_iter().filter(matching));
-                    self.next = next;
-                }
-                Ok(None) => self.reset(),
-                Err(_) => {}
-            }
-        }
+                None
+            };
+            shards.while_source(node, &cursor.partitions, retried).await
+        }));
     }
 
-    fn list_members(&mut self, key: Key) {
-        self.listed.push_back(ReadTarget::Members { key, after: None, limit: CHUNK_CHANGES });
-    }
-
-    /// What there is to tell about this key or member. `None` if it is a key that has kept its members. If it may have
-    /// other ones now, the client is told that the key has gone, and then gets all of them.
-    fn change(&mut self, ChangedKey { key, affects_members }: ChangedKey) -> Option<Change> {
-        let (state, now) = (self.replica.view(&key.clone().into()), self.replica.hlc.now());
-        if let Some(Found { value, timestamp, .. }) = state.found(&key, || now) {
-            let expires = state.until().filter(|until| *until > now);
-            return Some(Change::Added { key, value, timestamp, expires });
-        }
-        if self.replica.key_type(&key.whole()).is_some() {
-            if key.is_part() {
-                // Also if the member has expired: `expire` would make the client drop the whole key.
-                return Some(Change::Removed { key });
-            }
-            if !affects_members {
-                return None;
-            }
-            self.list_members(key.clone());
-        }
-        // The removal of a key ends its lifetime, that of a member does not.
-        let is_removed = state.parts.get(&key).is_some_and(Entry::is_tombstone);
-        let has_expired = state.until().is_some_and(|until| until <= now) && !is_removed;
-        Some(if has_expired { Change::Expired { key } } else { Change::Removed { key } })
+    /// `None` until the client has all keys.
+    fn position(&self) -> Option<String> {
+        let numbers: Vec<_> =
+            self.sources.iter().map(|it| Some(it.next?.to_string())).collect::<Option<_>>()?;
+        let fits = numbers.len() <= MAX_SOURCES_IN_POSITION;
+        Some(if fits {
+            format!("{}-{}", self.epoch, numbers.join("."))
+        } else {
+            INCOMPLETE.to_owned()
+        })
     }
 }
 
 #[async_trait]
 impl ChangeStream for Watcher {
     async fn next(&mut self) -> Option<Changes> {
-        self.lifecycle.check_serves_clients().ok()?;
-        if self.keys.is_empty() {
-            self.fetch().await;
+        self.shards.root.lifecycle.check_serves_clients().ok()?;
+        if self.polls.is_empty() {
+            let watch = Watch {
+                prefix: self.prefix.clone(),
+                from: WatchStart::After(INCOMPLETE.to_owned()),
+            };
+            *self = Self::open(Arc::clone(&self.shards), watch).await.ok()?;
         }
-        let (mut changes, mut bytes) = (Vec::from_iter(self.first.take()), 0);
-        while changes.len() < CHUNK_CHANGES
-            && bytes < CHUNK_BYTES
-            && let Some(key) = self.keys.pop_front()
-        {
-            if !self.hooks.may_show(&key.key) {
-                continue;
-            }
-            let Some(change) = self.change(key) else { continue };
-            if let Change::Added { value, .. } = &change {
-                bytes += value.as_bytes().len();
-            }
-            changes.push(change);
-        }
-        let is_complete = self.keys.is_empty() && self.listed.is_empty() && self.listing.is_none();
-        if is_complete && std::mem::take(&mut self.is_syncing) {
-            changes.push(Change::Synced);
-        }
-        let position = if is_complete {
-            Some(self.position())
-        } else {
-            self.is_syncing.then(|| INCOMPLETE.to_owned())
+        let Ok(polled) = timeout(2 * WAIT, self.polls.next()).await else {
+            return Some(Changes::default());
         };
-        Some(Changes { changes, position })
+        let Some((index, mut changes, cursor)) = polled.flatten() else {
+            self.polls.clear();
+            return Some(Changes::default());
+        };
+        changes.retain(|change| match change {
+            Change::Added { key, .. } | Change::Removed { key } | Change::Expired { key } => {
+                self.shards.root.hooks.may_show(key)
+            }
+            Change::Reset | Change::Synced => false,
+        });
+        changes.splice(..0, self.first.take());
+        let (source, is_complete) = (self.sources.get_mut(index)?, cursor.is_complete());
+        let (node, has_synced) =
+            (source.node, is_complete && source.next.replace(cursor.next).is_none());
+        self.poll(index, node, cursor);
+        let Some(position) = self.position() else {
+            return Some(Changes { changes, position: Some(INCOMPLETE.to_owned()) });
+        };
+        changes.extend(has_synced.then_some(Change::Synced));
+        Some(Changes { changes, position: is_complete.then_some(position) })
     }
+}
+
+async fn ask(shards: &Arc<Shards>, node: NodeId, cursor: FeedCursor) -> FeedAnswer {
+    if node == shards.root.mail.me {
+        return FeedCursor::answer(Arc::clone(shards), node, cursor).await;
+    }
+    shards
+        .call(node, Service::Watch, &cursor, WAIT + shards.root.peer_timeout)
+        .await
+        .unwrap_or_default()
+}
+
+/// The number for each source in a position, if it is one of this epoch.
+fn numbers_in(position: &str, epoch: &str) -> Option<Vec<u64>> {
+    position.strip_prefix(epoch)?.strip_prefix('-')?.split('.').map(|it| it.parse().ok()).collect()
 }

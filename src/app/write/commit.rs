@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::domain::{HomeRole, Placement, TraceContext};
+use crate::domain::{HomeRole, TraceContext};
 use crate::ports::{ApplyError, ClientError, CommandResult, Commit, LogError, Origin, WriteReply};
 
 use super::execute::Batch;
@@ -152,7 +152,7 @@ impl WritePath {
         let view = self.members.view();
         let requests = || batch.jobs.iter().map(|(job, ..)| &job.request);
         let is_awaited =
-            requests().any(|it| !Placement::of(&view).required(it.quorum).is_met_by(1));
+            requests().any(|it| !self.placement(&view).required(it.quorum).is_met_by(1));
         let last =
             requests().max_by_key(|request| request.deadline.at).map(|last| self.deadline(last));
         let patience =

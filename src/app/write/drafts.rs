@@ -164,6 +164,7 @@ impl Drafts {
         store: &Keyspace,
         written: &[KeyedEntry],
         database: u32,
+        stored: u64,
         now: Timestamp,
     ) -> u64 {
         self.catch_up(written);
@@ -181,7 +182,7 @@ impl Drafts {
                 *sum += growth - before;
             }
         }
-        let before = if self.is_flushed(database) { 0 } else { store.keys_of(database) };
+        let before = if self.is_flushed(database) { 0 } else { stored };
         before.saturating_add_signed(
             self.growth.1.get(database as usize).copied().unwrap_or_default(),
         )

@@ -17,7 +17,7 @@ use crate::ports::{
 use super::key_locks::HeldKeys;
 use super::queue::Job;
 use super::transaction::StoreTransaction;
-use super::write_path::{Failure, WritePath};
+use super::write_path::{Failure, Request, WritePath};
 
 /// No further command joins a batch that has written so many entries, or bytes.
 const MAX_BATCH: (usize, u64) = (16_384, 4 << 20);
@@ -116,13 +116,14 @@ impl WritePath {
             else {
                 break;
             };
-            if let Err(failure) = &may_run {
-                job.finish(Err(failure.clone()));
+            if let Err(failure) = may_run.clone().and_then(|()| self.check_served(&job.request)) {
+                job.finish(Err(failure));
                 continue;
             }
             if !job.begin() {
                 continue;
             }
+            data.reach.clone_from(&job.request.reach);
             data.begin();
             let result = run(&job.request.command, &mut data, max_reply_bytes);
             let must_repeat = data.must_repeat();
@@ -148,12 +149,14 @@ impl WritePath {
     /// Runs a program that only reads, on what this node holds. It sees no part of a commit.
     pub(super) async fn read(
         self: &Arc<Self>,
+        request: &Request,
         program: &dyn Program,
         hooks: &Arc<CallerHooks>,
     ) -> Result<CommandResult, Failure> {
         let reading = self.replica.visibility.read().await;
         let (reply, lookups, (_, reads), messages) = {
             let mut data = StoreTransaction::new(self, None);
+            data.reach.clone_from(&request.reach);
             data.hooks = Some(Arc::clone(hooks));
             (program.run(&mut data), data.lookups, data.end_command(), data.messages)
         };

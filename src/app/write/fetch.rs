@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use crate::app::read::read::ReadResult;
-use crate::domain::{Key, Placement, QuorumSpec, ReadTarget};
-use crate::ports::{Command, Origin, Verdict, WriteCondition};
+use crate::domain::{Key, QuorumSpec, ReadTarget};
+use crate::ports::{Command, Origin, Reach, Verdict, WriteCondition};
 
 use super::write_path::{Failure, Request, WritePath};
 
@@ -18,6 +18,13 @@ impl WritePath {
         request: &Request,
         term: u64,
     ) -> Result<(QuorumSpec, Option<ReadResult>), Failure> {
+        if term > 0
+            && request.reach.as_deref() == Some(&Reach::AllNodes)
+            && let Some(shards) = self.shards.upgrade()
+        {
+            // A flush has to be later than the writes of the other home nodes.
+            Box::pin(shards.align_all()).await;
+        }
         let mut quorum = request.quorum;
         let (key, is_about_members) = match &request.command {
             Command::Program(..)
@@ -27,7 +34,7 @@ impl WritePath {
                 return Ok((quorum, None));
             }
             Command::Write(key, _, Some(condition)) => {
-                if Placement::of(&self.members.view()).majority_in(quorum).is_none() {
+                if self.placement(&self.members.view()).majority_in(quorum).is_none() {
                     quorum = QuorumSpec::Majority;
                 }
                 (key, *condition == WriteCondition::Absent && !key.is_part())
@@ -36,7 +43,9 @@ impl WritePath {
             Command::Increment(key, _) if quorum != QuorumSpec::ONE => (key, false),
             _ => return Ok((quorum, None)),
         };
-        Ok((quorum, Some(Box::pin(self.fetch_key(key, is_about_members, quorum, request)).await)))
+        self.check_served(request)?;
+        let read = Box::pin(self.fetch_key(key, is_about_members, quorum, request)).await;
+        Ok((quorum, Some(read)))
     }
 
     /// Gets what a quorum holds of a key, and maybe as many of its members as it takes to see whether there are any.

@@ -5,6 +5,7 @@
 //! know the keys of a command ahead. Scripts, and commands on all keys, always run alone.
 
 use std::hash::BuildHasher;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use rapidhash::fast::RandomState;
@@ -17,14 +18,15 @@ const LOCKS: usize = 1 << 16;
 
 pub(super) struct KeyLocks {
     /// One more than the number of the queue whose batch holds a lock, or 0.
-    holders: Box<[AtomicU8]>,
+    /// Most shards never run a command on this node.
+    holders: LazyLock<Box<[AtomicU8]>>,
     hasher: RandomState,
     batches: RwLock<()>,
 }
 
 impl Default for KeyLocks {
     fn default() -> Self {
-        let holders = (0..LOCKS).map(|_| AtomicU8::new(0)).collect();
+        let holders: LazyLock<_> = LazyLock::new(|| (0..LOCKS).map(|_| AtomicU8::new(0)).collect());
         Self { holders, hasher: RandomState::default(), batches: RwLock::default() }
     }
 }

@@ -17,6 +17,8 @@ const FACTOR: u32 = 20;
 pub(crate) struct LongRuns {
     /// All time that was granted for runs that have ended, in microseconds.
     granted: AtomicU64,
+    /// The part of it that is for runs on other nodes.
+    elsewhere: Mutex<Duration>,
     /// When the present runs began.
     running: Mutex<Vec<Instant>>,
 }
@@ -45,7 +47,20 @@ impl LongRuns {
             + Duration::from_micros(self.granted.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn grant(&self, time: Duration) {
+    /// The time for the runs of this node.
+    pub(crate) fn own_total(&self) -> Duration {
+        let elsewhere = self.elsewhere.lock();
+        self.total().saturating_sub(*elsewhere)
+    }
+
+    /// Another node has a long run.
+    pub(crate) fn grant_for_peer(&self, time: Duration) {
+        let mut elsewhere = self.elsewhere.lock();
+        *elsewhere = elsewhere.saturating_add(time);
+        self.grant(time);
+    }
+
+    fn grant(&self, time: Duration) {
         self.granted
             .fetch_add(u64::try_from(time.as_micros()).unwrap_or_default(), Ordering::Relaxed);
     }

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::app::runtime::settings::transfer_timeout;
-use crate::domain::{KeyedEntry, Liveness, MemberView, NodeId, Placement};
+use crate::domain::{KeyedEntry, Liveness, MemberView, NodeId};
 use crate::ports::{Ack, Commit, Exception, Lane, Message, Packet, PeerError, PeerStats};
 
 use super::write_path::WritePath;
@@ -58,6 +58,8 @@ pub(super) struct Receipts {
     commit: Arc<Commit>,
     /// After this time, no client waits for it.
     until: Instant,
+    /// Only peers count whose [`Ack::gained`] is at least this.
+    gained: u64,
     pub(super) state: Mutex<ReceiptState>,
     pub(super) changed: Notify,
 }
@@ -71,7 +73,8 @@ pub(super) struct ReceiptState {
 
 pub(super) enum Receipt {
     Pending,
-    Held(Vec<Exception>),
+    /// With [`Ack::sealed`].
+    Held(Vec<Exception>, u64),
     /// It does not count, but may have the commit.
     Unknown,
     NotSent,
@@ -145,28 +148,30 @@ impl WritePath {
         let mut streams = self.state.outbox.0.lock();
         let view = self.members.view();
         let has_news = !commit.entries.is_empty() || commit.is_awaited;
-        let receipts = (has_news && Placement::of(&view).receivers().next().is_some()).then(|| {
-            streams.last += 1;
-            commit.number = streams.last;
-            streams.unmerged += usize::from(!is_merged);
-            let peers =
-                Placement::of(&view).receivers().map(|it| (it.id, Receipt::Pending)).collect();
-            let state = Mutex::new(ReceiptState { peers, is_merged, hints: Vec::new() });
-            let until = Instant::now() + patience;
-            let receipts = Arc::new(Receipts {
-                commit: Arc::new(commit),
-                until,
-                state,
-                changed: Notify::new(),
+        let receipts =
+            (has_news && self.placement(&view).receivers().next().is_some()).then(|| {
+                streams.last += 1;
+                commit.number = streams.last;
+                streams.unmerged += usize::from(!is_merged);
+                let peers =
+                    self.placement(&view).receivers().map(|it| (it.id, Receipt::Pending)).collect();
+                let state = Mutex::new(ReceiptState { peers, is_merged, hints: Vec::new() });
+                let until = Instant::now() + patience;
+                let receipts = Arc::new(Receipts {
+                    commit: Arc::new(commit),
+                    until,
+                    gained: self.gained(),
+                    state,
+                    changed: Notify::new(),
+                });
+                self.send_commit(&mut streams, &view, &receipts, patience);
+                receipts
             });
-            self.send_commit(&mut streams, &view, &receipts, patience);
-            receipts
-        });
         if !messages.is_empty() {
             // Under the lock, so that all nodes deliver messages in the same order.
             self.deliver(messages);
-            let up = Placement::of(&view)
-                .receivers()
+            let up = view
+                .peers()
                 .filter(|it| self.mail.has_relay(it.id) || view.liveness(it.id) != Liveness::Down);
             let up: Vec<_> = up.map(|member| member.id).collect();
             for some in chunks(messages) {
@@ -197,7 +202,7 @@ impl WritePath {
         let timeout = transfer_timeout(bytes, self.peer_timeout.max(patience));
         // The peers get a longer one by comparing their data.
         let fits = bytes + commit.entries.len() * FRAMING_BYTES <= Packet::MAX_BYTES;
-        let all = || Placement::of(view).receivers().map(|member| member.id);
+        let all = || self.placement(view).receivers().map(|member| member.id);
         let up: Vec<_> = all().filter(|id| fits && self.mail.is_reachable(view, *id)).collect();
         let full = self.mail.send_all(&up, Lane::Writes, Message::Commit(Arc::clone(commit)));
         for id in all() {
@@ -291,18 +296,20 @@ impl WritePath {
                 for index in refused {
                     self.hint(from, &receipts, Some(index));
                 }
-                receipts.set(from, Receipt::Held(own));
+                receipts.set(from, Receipt::Held(own, ack.sealed));
             } else if refused.is_empty() {
                 stream.park(receipts, own);
             } else {
                 self.note_missed(from, stream, receipts, Some(Receipt::Unknown));
             }
         }
-        stream.in_sync_term = ack.in_sync_term;
+        stream.in_sync_term = if ack.gained < self.gained() { 0 } else { ack.in_sync_term };
         let is_held =
             |commit: &Commit| commit.term == ack.in_sync_term && commit.number <= ack.last.number;
-        for (receipts, exceptions) in stream.parked.extract_if(.., |(it, _)| is_held(&it.commit)) {
-            receipts.set(from, Receipt::Held(exceptions));
+        for (receipts, exceptions) in
+            stream.parked.extract_if(.., |(it, _)| is_held(&it.commit) && it.gained <= ack.gained)
+        {
+            receipts.set(from, Receipt::Held(exceptions, ack.sealed));
         }
     }
 

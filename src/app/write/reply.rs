@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::app::read::read::ReadResult;
 use crate::app::runtime::settings::UNREACHABLE_GRACE;
 use crate::domain::{
-    Content, Entry, NodeId, Placement, Progress, QuorumSpec, Timestamp, TraceContext, WriteQuorum,
+    Content, Entry, NodeId, Progress, QuorumSpec, Timestamp, TraceContext, WriteQuorum,
 };
 use crate::ports::{
     Answer, ApplyError, ClientError, Command, CommandResult, LogError, Refusal, Verdict, WriteReply,
@@ -25,6 +25,8 @@ pub(super) const MAX_ATTEMPTS: u8 = 3;
 /// What is known of a command from all its attempts.
 #[derive(Default)]
 pub(super) struct Tally {
+    /// The version of the layout with which it began.
+    layout: u64,
     attempts: u8,
     /// The timestamp of the first attempt.
     first: Option<Timestamp>,
@@ -35,6 +37,10 @@ pub(super) struct Tally {
 }
 
 impl Tally {
+    pub(super) fn new(layout: u64) -> Self {
+        Self { layout, ..Self::default() }
+    }
+
     /// An attempt has had no effect. An earlier one may have had.
     pub(super) fn after_failure(self, failure: Failure) -> Result<CommandResult, Failure> {
         self.partial.ok_or(failure)
@@ -156,7 +162,7 @@ impl WritePath {
         committed: &Committed,
         tally: &mut Tally,
     ) -> Count {
-        let quorum = Placement::of(&self.members.view()).write_quorum(quorum);
+        let quorum = self.placement(&self.members.view()).write_quorum(quorum);
         let mut count = Count { quorum, is_in_doubt: false, is_waiting_for_peers: false };
         let me = self.mail.me;
         match &committed.here {
@@ -179,7 +185,12 @@ impl WritePath {
                     count.is_in_doubt |= matches!(receipt, Receipt::Unknown);
                     count.quorum.record_failure(*peer);
                 }
-                Receipt::Held(exceptions) => {
+                // The keys may have moved on without this write.
+                Receipt::Held(_, sealed) if *sealed > tally.layout => {
+                    count.is_in_doubt = true;
+                    count.quorum.record_failure(*peer);
+                }
+                Receipt::Held(exceptions, _) => {
                     let from = exceptions.partition_point(|it| it.index < committed.range.start);
                     let own = exceptions
                         .iter()

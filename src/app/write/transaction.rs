@@ -18,12 +18,13 @@ use crate::domain::data::bitmap::Bitmap;
 use crate::domain::data::counter::{Increment, NotCounted};
 use crate::domain::data::stream::StreamWriter;
 use crate::domain::data::{PageWrite, Unpacked};
+use crate::domain::layout::PartitionSet;
 use crate::domain::{
     Content, Cursor, DATABASES, Entry, EventClass, Events, Eviction, Found, InternalKey, Key,
     KeyHash, KeyPage, KeyType, KeyedEntry, OpKind, Record, ShareId, Timestamp, Value, ValueKind,
     Version, split_database,
 };
-use crate::ports::{CallerHooks, ClientError, Listing, Lookups, Refusal, Transaction};
+use crate::ports::{CallerHooks, ClientError, Listing, Lookups, Reach, Refusal, Transaction};
 
 use super::drafts::{Drafts, Needs};
 use super::key_locks::HeldKeys;
@@ -65,6 +66,8 @@ pub(super) struct StoreTransaction<'a, 'l> {
     /// The keys that it has read and whether each existed, if hooks want to know.
     reads: BTreeMap<Key, bool>,
     pub(super) lookups: Lookups,
+    /// That of the present command.
+    pub(super) reach: Option<Arc<Reach>>,
     /// The first refusal of a write that it was not told of yet.
     veto: Option<ClientError>,
 }
@@ -89,6 +92,7 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
             hooks: None,
             reads: BTreeMap::new(),
             lookups: Lookups::default(),
+            reach: None,
             veto: None,
         }
     }
@@ -103,19 +107,27 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
         if policy == Eviction::None || self.replica.is_full() {
             return;
         }
-        let excess = guard.shared().excess();
-        if excess == 0 {
-            guard.evictor.set_stuck(false);
+        let (ownership, memory) = (self.path.members.ownership(), &self.path.state.memory);
+        let Some(partitions) = ownership.served().get(&self.path.shard) else { return };
+        let is_partitioned = ownership.layout().is_partitioned();
+        let (evictor, excess) = if is_partitioned {
+            self.is_home = !memory.evictor.is_stuck();
+            (&memory.evictor, memory.take_excess(guard.own()))
+        } else {
+            (&guard.evictor, guard.shared().excess())
+        };
+        if excess == 0 && guard.shared().excess() == 0 {
+            evictor.set_stuck(false);
         }
         // The lock of the count keeps other threads from evicting for the same excess.
         if excess == 0
-            || (guard.evictor.is_stuck() && !is_asked)
+            || (evictor.is_stuck() && !is_asked)
             || !self.try_lock(&InternalKey::Evicted.key())
         {
             return;
         }
         let rules = &self.path.hooks.own().policy;
-        let count = guard.evictor.choose(store, (policy, self.now), excess, |key| {
+        let count = evictor.choose(store, partitions, (policy, self.now), excess, |key| {
             let goes = rules.refusal(OpKind::Remove, key, None).is_none()
                 && self.try_lock(key)
                 && self.key_type(key).is_some();
@@ -125,7 +137,9 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
             }
             goes
         });
-        if count > 0 {
+        if is_partitioned {
+            guard.count_evicted(count);
+        } else if count > 0 {
             self.increment(&InternalKey::Evicted.key(), count.into()).ok();
         }
         self.end_command();
@@ -158,6 +172,15 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
 
     fn try_lock(&mut self, key: &Key) -> bool {
         self.locks.as_mut().is_some_and(|locks| locks.try_lock(key))
+    }
+
+    /// What listings and counts cover, unless that is all that this node holds.
+    fn partitions(&self) -> Option<&PartitionSet> {
+        if let Some(Reach::Keys(partitions)) = self.reach.as_deref() {
+            Some(partitions)
+        } else {
+            None
+        }
     }
 
     fn lock_all(&mut self) -> bool {
@@ -299,6 +322,12 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
 
     /// Fails unless something `fits` beside so many bytes of live data.
     fn check_memory(&self, fits: impl Fn(u64) -> bool) -> Result<(), ClientError> {
+        if let Some(max_memory) =
+            self.reach.as_ref().and_then(|_| self.path.state.memory.full_owner())
+            && !self.limits.max_memory.as_bytes().is_some_and(&fits)
+        {
+            return Err(ClientError::MemoryFull { max_memory });
+        }
         let Some(max_memory) = self.limits.max_memory.as_bytes() else { return Ok(()) };
         let fits = || {
             let occupied = self.path.memory.occupied(self.is_home);
@@ -331,7 +360,7 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
 
     /// The name under which this process writes floors in this term.
     fn floor_writer(&mut self) -> Option<ShareId> {
-        let begun = self.replica.hlc.counter_epoch(self.now);
+        let begun = self.path.share_epoch(self.now);
         self.lacks_versions |= begun.is_none();
         Some(ShareId { node: self.replica.hlc.node(), begun: begun? })
     }
@@ -348,6 +377,10 @@ impl Transaction for StoreTransaction<'_, '_> {
 
     fn now(&self) -> Timestamp {
         self.now
+    }
+
+    fn is_partitioned(&self) -> bool {
+        self.reach.is_some()
     }
 
     fn has_hooks(&self) -> bool {
@@ -422,7 +455,11 @@ impl Transaction for StoreTransaction<'_, '_> {
     fn count_keys(&mut self, database: u32) -> u64 {
         self.lock_all();
         self.replica.count_expired();
-        self.drafts.count_keys(self.replica.store(), &self.written, database, self.now)
+        let store = self.replica.store();
+        let stored = self
+            .partitions()
+            .map_or_else(|| store.keys_of(database), |it| store.keys_within(database, it));
+        self.drafts.count_keys(store, &self.written, database, stored, self.now)
     }
 
     fn longest_value(&self) -> usize {
@@ -434,7 +471,11 @@ impl Transaction for StoreTransaction<'_, '_> {
     }
 
     fn random_place(&self, database: u32, random: u64) -> Cursor {
-        self.replica.store().random_place(database, random)
+        self.replica.store().random_place(
+            self.partitions().unwrap_or(&PartitionSet::all()),
+            database,
+            random,
+        )
     }
 
     fn list(&mut self, database: u32, listing: &Listing) -> KeyPage {
@@ -442,7 +483,15 @@ impl Transaction for StoreTransaction<'_, '_> {
             return KeyPage::default();
         }
         let Listing { prefix, from, limit } = listing;
-        let mut page = self.replica.store().list(Some(database), *from, prefix, *limit, self.now);
+        let partitions = self.partitions().cloned().unwrap_or_else(PartitionSet::all);
+        let mut page = self.replica.store().list_in(
+            &partitions,
+            Some(database),
+            *from,
+            prefix,
+            *limit,
+            self.now,
+        );
         if self.written.is_empty() {
             return page;
         }
@@ -451,6 +500,7 @@ impl Transaction for StoreTransaction<'_, '_> {
             let place = Cursor::of(KeyHash::of(key));
             let is_on_page = place >= *from && page.next.is_none_or(|next| place < next);
             is_on_page
+                && partitions.contains(KeyHash::of(key).partition())
                 && key.as_bytes().starts_with(prefix)
                 && split_database(key.as_bytes()).0 == database
         });
@@ -522,6 +572,15 @@ impl Transaction for StoreTransaction<'_, '_> {
         if !self.lock_all() {
             return;
         }
+        let may_refuse = |hooks: &Arc<CallerHooks>| {
+            !hooks.vetoers.is_empty()
+                || hooks.policy.rules.iter().any(|it| it.operations.contains(&OpKind::Remove))
+        };
+        if self.is_partitioned() && self.hooks.as_ref().is_some_and(may_refuse) {
+            let reason = "removals may be refused, and a flush cannot check the keys of other nodes; use SCAN and DEL".to_owned();
+            self.veto = Some(ClientError::Vetoed { hook: "policy", reason });
+            return;
+        }
         let has_rules = self.hooks.as_ref().is_some_and(|hooks| !hooks.policy.rules.is_empty());
         for database in database.map_or(0..DATABASES, |only| only..only + 1) {
             self.write(InternalKey::Flush(database).key(), Content::Tombstone);
@@ -548,7 +607,7 @@ impl Transaction for StoreTransaction<'_, '_> {
             self.write(cell.clone(), Content::Live(value));
             record = self.draft_of(cell);
         }
-        let epoch = self.replica.hlc.counter_epoch(now);
+        let epoch = self.path.share_epoch(now);
         self.lacks_versions |= epoch.is_none();
         let increment =
             Increment::of(record.as_ref(), cell.member(), by, (node, epoch.unwrap_or(now)), now);

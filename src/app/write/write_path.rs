@@ -1,7 +1,7 @@
 //! `WritePath`: takes a command from its client to the log and to the other nodes.
 //!
 //! 1. **Admit.** `Coordinator` has checked the limits, and has asked the hooks.
-//! 2. **Route** (`route.rs`). A plain write runs here. Everything else runs at the home node.
+//! 2. **Route** (`route.rs`). Each shard has a write path. A plain write runs at any owner. Everything else runs at the home node.
 //! 3. **Execute** (`queue.rs`, `execute.rs`). Each thread runs the commands of its connections as a batch, on a transaction.
 //! 4. **Commit** (`commit.rs`). What they write goes to the log as one unit, and then into the store.
 //! 5. **Replicate** (`replicate.rs`). Each peer gets the commit in one message.
@@ -9,9 +9,11 @@
 //!
 //! Redis commands that only read take the same route, so that they see every earlier write. They stop after step 3.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::app::home::confirm::Confirmations;
@@ -20,17 +22,21 @@ use crate::app::home::mail::Mail;
 use crate::app::home::role::Role;
 use crate::app::home::waiting::Waiters;
 use crate::app::hooks::chain::HookChain;
+use crate::app::layout::shards::Shards;
 use crate::app::membership::members::Members;
 use crate::app::memory::memory_guard::MemoryGuard;
+use crate::app::memory::shard_memory::ShardMemory;
 use crate::app::read::read::Reader;
 use crate::app::repair::anti_entropy::AntiEntropy;
 use crate::app::repair::hinted_handoff::HintedHandoff;
+use crate::app::replica::in_flight::InFlightChanges;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::lifecycle::Lifecycle;
 use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::tasks::Tasks;
-use crate::domain::{QuorumSpec, TraceContext};
-use crate::ports::{ClientError, Command, CommandResult, MetadataStore, Programs};
+use crate::domain::layout::ShardId;
+use crate::domain::{Key, MemberView, NodeId, Placement, QuorumSpec, Timestamp, TraceContext};
+use crate::ports::{ClientError, Command, CommandResult, MetadataStore, Programs, Reach};
 
 use super::key_locks::KeyLocks;
 use super::long_runs::{Deadline, LongRuns};
@@ -39,11 +45,13 @@ use super::replicate::Outbox;
 use super::reply::Tally;
 use super::route::Route;
 
-/// How long a command waits before it tries the same home node again.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
-
 /// The parts of a node that a write needs. The files of this folder and of `home` add the methods.
 pub(crate) struct WritePath {
+    pub(crate) shard: ShardId,
+    /// `None` stands for all members.
+    pub(crate) owners: Option<Vec<NodeId>>,
+    /// Weak, because that holds this.
+    pub(crate) shards: Weak<Shards>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) members: Arc<Members>,
     pub(crate) replica: Arc<Replica>,
@@ -65,14 +73,23 @@ pub(crate) struct WritePath {
 #[derive(Default)]
 pub(crate) struct WriteState {
     /// Unset if no adapter has programs.
-    pub(crate) programs: OnceLock<Arc<dyn Programs>>,
+    pub(crate) programs: Arc<OnceLock<Arc<dyn Programs>>>,
     pub(super) queues: WriteQueues,
     pub(super) locks: KeyLocks,
-    pub(crate) long_runs: LongRuns,
+    pub(crate) long_runs: Arc<LongRuns>,
     pub(crate) outbox: Outbox,
     pub(crate) inbox: Inbox,
     pub(crate) confirmations: Confirmations,
-    pub(crate) waiters: Waiters,
+    pub(crate) waiters: Arc<Waiters>,
+    /// The commands that this node has begun to run.
+    pub(crate) running: InFlightChanges,
+    /// See [`Ack::sealed`](crate::ports::Ack::sealed).
+    pub(crate) sealed: AtomicU64,
+    /// If this node is no owner: the home node, as it was last told.
+    pub(crate) told_home: Mutex<Option<NodeId>>,
+    pub(crate) memory: ShardMemory,
+    /// See [`WritePath::share_epoch`], with the epoch of the clock in which it began.
+    epoch: Mutex<Option<(Timestamp, Timestamp)>>,
 }
 
 /// A command of a client.
@@ -84,12 +101,14 @@ pub(crate) struct Request {
     pub(crate) trace: Option<TraceContext>,
     /// Whether the data of this node is good enough, if the command only reads.
     pub(crate) is_local: bool,
+    /// `None` if the cluster was not partitioned when it was routed.
+    pub(crate) reach: Option<Arc<Reach>>,
 }
 
 /// Why a command has had no effect.
 #[derive(Debug, Clone)]
 pub(crate) enum Failure {
-    /// The role of the home node is changing. The command can be sent again.
+    /// The role of the home node is changing, or the keys are moving. The command can be sent again.
     Declined,
     Error(ClientError),
 }
@@ -101,31 +120,101 @@ impl<E: Into<ClientError>> From<E> for Failure {
 }
 
 impl WritePath {
-    /// Runs a command where it has to run. While the role of the home node changes, it waits. Dropping the future does not stop a
-    /// write that is queued.
-    pub(crate) async fn run(
+    /// The path of another shard on the same node.
+    pub(crate) fn sibling(&self, shard: ShardId, owners: Vec<NodeId>, saved_term: u64) -> Self {
+        let (programs, waiters) =
+            (Arc::clone(&self.state.programs), Arc::clone(&self.state.waiters));
+        Self {
+            shard,
+            owners: Some(owners),
+            shards: Weak::clone(&self.shards),
+            lifecycle: Arc::clone(&self.lifecycle),
+            members: Arc::clone(&self.members),
+            replica: Arc::clone(&self.replica),
+            reader: Arc::clone(&self.reader),
+            handoff: Arc::clone(&self.handoff),
+            anti_entropy: Arc::clone(&self.anti_entropy),
+            metadata: Arc::clone(&self.metadata),
+            hooks: Arc::clone(&self.hooks),
+            live: Arc::clone(&self.live),
+            memory: Arc::clone(&self.memory),
+            tasks: self.tasks.clone(),
+            peer_timeout: self.peer_timeout,
+            mail: self.mail.sibling(shard),
+            role: Role::new(self.role.timeout, saved_term),
+            state: WriteState {
+                programs,
+                waiters,
+                long_runs: Arc::clone(&self.state.long_runs),
+                inbox: self.state.inbox.sibling(),
+                ..WriteState::default()
+            },
+        }
+    }
+
+    pub(crate) fn placement<'a>(&'a self, view: &'a MemberView) -> Placement<'a> {
+        Placement::among(view, self.owners.as_deref())
+    }
+
+    pub(crate) fn is_owner(&self) -> bool {
+        self.owners.as_ref().is_none_or(|owners| owners.contains(&self.mail.me))
+    }
+
+    /// See [`Shard::gained`](crate::domain::layout::Shard::gained).
+    pub(crate) fn gained(&self) -> u64 {
+        self.members.ownership().layout().shards().get(&self.shard).map_or(0, |shard| shard.gained)
+    }
+
+    /// The path of the shard of a key, if this node is its home node.
+    pub(crate) fn home_for(&self, key: &Key) -> Option<Arc<Self>> {
+        let shard = self.members.ownership().layout().shard_of_key(key);
+        self.shards.upgrade()?.path(shard).filter(|path| path.role.view().is_me)
+    }
+
+    /// Fails unless this node serves the keys of a request in this shard. Returns the version of the layout.
+    pub(super) fn check_served(&self, request: &Request) -> Result<u64, Failure> {
+        let ownership = self.members.ownership();
+        let is_served = match request.reach.as_deref() {
+            None => !ownership.layout().is_partitioned(),
+            Some(Reach::Keys(partitions)) => ownership.serves(self.shard, partitions),
+            Some(Reach::NoKeys | Reach::AllNodes) => true,
+        };
+        is_served.then_some(ownership.layout().id.version).ok_or(Failure::Declined)
+    }
+
+    /// Shares that this node began after this time are from this process and term, and their keys have not been in another shard
+    /// since. `None` if the clock cannot issue a version.
+    pub(super) fn share_epoch(&self, now: Timestamp) -> Option<Timestamp> {
+        let of_clock = self.replica.hlc.counter_epoch(now)?;
+        let mut epoch = self.state.epoch.lock();
+        if epoch.is_none_or(|(_, known)| known != of_clock) {
+            *epoch = Some((self.replica.hlc.stamp_at(now)?.timestamp, of_clock));
+        }
+        epoch.map(|(own, _)| own)
+    }
+
+    /// The next increment of each counter begins a new share. No batch may be running.
+    pub(crate) fn begin_new_shares(&self) {
+        *self.state.epoch.lock() = None;
+    }
+
+    /// The same between two batches. Cancel safe.
+    pub(crate) async fn begin_new_shares_soon(&self) {
+        let _alone = self.state.locks.begin(0, true).await;
+        self.begin_new_shares();
+    }
+
+    /// Runs a command where it has to run in this shard, if that is possible now. It was declined so many times before.
+    pub(crate) async fn attempt(
         self: &Arc<Self>,
-        request: Request,
-    ) -> Result<CommandResult, ClientError> {
-        // A node that stops waits for it.
-        let _running = self.tasks.token();
-        loop {
-            let attempt = match self.route(&request) {
-                Route::Here(term) => self.run_here(&request, term).await,
-                Route::Home(home) => Box::pin(self.forward(&request, home)).await,
-                Route::Wait => Err(Failure::Declined),
-                Route::Nowhere => return Err(ClientError::NoHomeNode),
-            };
-            let (now, deadline) = match attempt {
-                Ok(result) => return Ok(result),
-                Err(Failure::Error(error)) => return Err(error),
-                Err(Failure::Declined) => (Instant::now(), self.deadline(&request)),
-            };
-            if now >= deadline {
-                return Err(ClientError::NoHomeNode);
-            }
-            let changed = self.role.changed.notified();
-            Box::pin(timeout_at(deadline.min(now + RETRY_AFTER), changed)).await.ok();
+        request: &Request,
+        declined: u32,
+    ) -> Result<CommandResult, Failure> {
+        match self.route(request, declined) {
+            Route::Here(term) => self.run_here(request, term).await,
+            Route::Home(home) => Box::pin(self.forward(request, home)).await,
+            Route::Wait => Err(Failure::Declined),
+            Route::Nowhere(error) => Err(error.into()),
         }
     }
 
@@ -137,12 +226,15 @@ impl WritePath {
     ) -> Result<CommandResult, Failure> {
         let _busy = self.role.begin(term)?;
         let (quorum, read) = self.fetch(request, term).await?;
+        // In this order: whoever drains the shard first changes the layout, and then waits for what is running.
+        let _running = self.state.running.begin();
+        let layout = self.check_served(request)?;
         if let Command::Program(program, hooks) = &request.command
             && !program.writes()
         {
-            return self.read(program.as_ref(), hooks).await;
+            return self.read(request, program.as_ref(), hooks).await;
         }
-        let mut tally = Tally::default();
+        let mut tally = Tally::new(layout);
         loop {
             let committed = match self.enqueue(request, quorum, term).await {
                 Ok(Some(committed)) => committed,

@@ -81,6 +81,8 @@ pub struct HomeRole {
     /// `failover_timeout`. All other times are fractions of it.
     timeout: Duration,
     max_drift: Duration,
+    /// The member that should have the role, if any.
+    preferred: Option<NodeId>,
     /// The latest term that this node has agreed to, and the latest that it has heard of.
     term: u64,
     known_term: u64,
@@ -156,6 +158,7 @@ impl HomeRole {
             me,
             timeout,
             max_drift,
+            preferred: None,
             term: s.saved_term,
             known_term: 0,
             vote: None,
@@ -178,6 +181,24 @@ impl HomeRole {
             role.limit = s.clock.plus_nanos(nanos(max_drift + timeout / 3));
         }
         role
+    }
+
+    /// Lets this member ask first.
+    #[must_use]
+    pub fn preferring(mut self, member: Option<NodeId>, s: &Situation) -> Self {
+        self.preferred = member;
+        self.next_ask = s.now + self.lately() + self.delay(s, None);
+        if member.is_some_and(|it| it != self.me) {
+            // It may hear of a new shard later than this node.
+            self.next_ask += self.timeout / 2;
+        }
+        self
+    }
+
+    /// The preferred member, if it follows this home node, has all its data and could take the role.
+    pub fn preferred_heir(&self, s: &Situation) -> Option<NodeId> {
+        let (id, said) = self.followers(s, self.timeout).find(|it| Some(it.0) == self.preferred)?;
+        (said.is_healthy && said.is_in_sync && !said.is_relayed).then_some(id)
     }
 
     /// The time between two heartbeats.
@@ -420,10 +441,15 @@ impl HomeRole {
         self.routes.retain(|_, (_, at)| s.now < *at + self.timeout);
     }
 
+    fn rank(&self, member: NodeId) -> (bool, NodeId) {
+        (Some(member) != self.preferred, member)
+    }
+
     /// How long this node lets others ask first: those in better health, those that were in sync, and smaller ids.
     fn delay(&self, s: &Situation, old: Option<Home>) -> Duration {
-        let before =
-            s.voters.iter().filter(|id| **id < self.me && old.is_none_or(|it| it.node != **id));
+        let before = s.voters.iter().filter(|id| {
+            self.rank(**id) < self.rank(self.me) && old.is_none_or(|it| it.node != **id)
+        });
         let behind = if old.is_some() && s.in_sync_with != old { s.voters.len() } else { 0 };
         let place = u32::try_from(before.count() + behind).unwrap_or(u32::MAX).min(10);
         let is_ill = matches!(s.health, Health::Fair | Health::Bad(Reason::Disk));
@@ -459,7 +485,8 @@ impl HomeRole {
     fn on_takeover(&mut self, s: &Situation, from: NodeId, term: u64) {
         let other = self.home().filter(|home| home.node != from);
         let is_again = term == self.term && self.vote.is_some_and(|(to, _)| to == from);
-        let comes_first = self.asking.is_some() && self.me < from && !is_again;
+        let comes_first =
+            self.asking.is_some() && self.rank(self.me) < self.rank(from) && !is_again;
         if other.is_some() || comes_first || (term <= self.term && !is_again) {
             let is_near = self.following.is_some_and(|it| {
                 s.now < it.heard + self.lately() && !self.routes.contains_key(&it.home.node)

@@ -102,11 +102,12 @@ pub enum Reason {
     Rival,
     LaterTerm,
     Requested,
+    Layout,
 }
 
 impl Reason {
     /// All of them, in the order of their numbers in messages.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Start,
         Self::Silent,
         Self::Closed,
@@ -120,6 +121,7 @@ impl Reason {
         Self::Rival,
         Self::LaterTerm,
         Self::Requested,
+        Self::Layout,
     ];
 }
 
@@ -139,6 +141,7 @@ impl fmt::Display for Reason {
             Self::Rival => "there were two home nodes",
             Self::LaterTerm => "a member had agreed to a later term",
             Self::Requested => "an operator asked for it",
+            Self::Layout => "the layout prefers another owner",
         })
     }
 }

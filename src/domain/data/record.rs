@@ -358,6 +358,12 @@ impl Record {
         })
     }
 
+    /// When the first field of a hash expires. Costs a scan of the fields, if any has a lifetime.
+    pub fn first_field_expiry(&self, now: Timestamp) -> Option<Timestamp> {
+        let fields = self.has_field_lifetimes().then(|| self.collection(KeyType::Map, now))??;
+        fields.elements().filter_map(|field| field.expires()).min()
+    }
+
     /// When the key lives.
     #[inline]
     pub fn life(&self) -> Life {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use lally::adapters::json_metadata::JsonMetadata;
 use lally::adapters::memory::MemoryMetadata;
 use lally::domain::{Member, NodeId, Phase};
-use lally::ports::{MetadataStore, NodeMetadata};
+use lally::ports::{LayoutMetadata, MetadataStore, NodeMetadata};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
@@ -210,6 +210,7 @@ fn metadata(generation: u64) -> NodeMetadata {
         members: members(generation).into(),
         term: 0,
         replacements: vec![NodeId::new(generation)],
+        layout: LayoutMetadata::default(),
     }
 }
 

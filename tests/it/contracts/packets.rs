@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use lally::domain::layout::ShardId;
 use lally::domain::{
     Answered, Beat, Content, Home, NodeId, Position, QuorumSpec, Reason, RoleMessage, Timestamp,
     TraceContext, Value,
@@ -20,7 +21,15 @@ use super::replica::FakeReplica;
 const ME: NodeId = NodeId::new(1);
 
 const fn packet(message: Message) -> Packet {
-    Packet { from: ME, life: 77, lane: Lane::Writes, relay: Relay::None, message }
+    Packet {
+        from: ME,
+        life: 77,
+        shard: ShardId::EVERYONE,
+        layout: 0,
+        lane: Lane::Writes,
+        relay: Relay::None,
+        message,
+    }
 }
 
 fn requests() -> Vec<Request> {
@@ -153,6 +162,8 @@ pub fn every_packet() -> Vec<Packet> {
             after: 1,
             last,
             in_sync_term: 3,
+            gained: 0,
+            sealed: 0,
             delay: Duration::from_micros(6),
             exceptions,
         }),

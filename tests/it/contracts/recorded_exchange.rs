@@ -85,7 +85,7 @@ async fn write_and_read(transport: &dyn PeerTransport, peer: &Peer) {
     let after = key("map").with_member("a").ok();
     let page = ReadTarget::Members { key: key("map"), after, limit: 1 };
     for target in [key("missing").into(), key("k").into(), key("counter").into(), page] {
-        transport.read(peer, target, PeerCall { timeout: DEADLINE, trace }).await.unwrap();
+        transport.read(peer, target, PeerCall { trace, ..DEADLINE.into() }).await.unwrap();
     }
 }
 

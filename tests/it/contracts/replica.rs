@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use lally::adapters::dash_store::DashStore;
 use lally::app::Keyspace;
 use lally::domain::Merged;
+use lally::domain::layout::LayoutId;
 use lally::domain::{
     Bucket, BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, Member,
     NodeId, Phase, ReadTarget, Summary, Timestamp, TraceContext,
@@ -272,6 +273,7 @@ pub fn statement(cluster: &str, sender: Member) -> Announcement {
         called: "node-1:1".to_owned(),
         is_complete: true,
         max_memory: 1 << 30,
+        layout: LayoutId::default(),
     }
 }
 

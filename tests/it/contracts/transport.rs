@@ -112,7 +112,7 @@ async fn the_trace_of_a_call_comes_along(network: &dyn Network) {
         let span = format!("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-{flags}");
         TraceContext::parse(&span).unwrap()
     };
-    let of = |flags| PeerCall { timeout: LONG, trace: Some(trace(flags)) };
+    let of = |flags| PeerCall { trace: Some(trace(flags)), ..LONG.into() };
     transport.write(&peer, keyed("k", 1, None), LONG.into()).await.unwrap();
     transport.read(&peer, key("k").into(), LONG.into()).await.unwrap();
     assert_eq!(replica.seen().traces, []);

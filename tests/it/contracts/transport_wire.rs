@@ -321,7 +321,11 @@ async fn a_request_that_is_malformed_is_rejected_and_those_beside_it_are_served(
         }))
     };
     let read = |key: &'static [u8]| {
-        Some(request::Kind::Read(wire::Read { key: Bytes::from_static(key), members: None }))
+        Some(request::Kind::Read(wire::Read {
+            key: Bytes::from_static(key),
+            members: None,
+            shard: 0,
+        }))
     };
     let too_large = vec![b'v'; (64 << 20) + 1];
     let kinds = [

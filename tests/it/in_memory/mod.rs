@@ -13,6 +13,7 @@ mod joining;
 mod joining_under_load;
 mod listing;
 mod losses;
+mod many_nodes;
 mod nodes;
 mod reachability;
 mod redis_types;

@@ -8,11 +8,12 @@ use lally::adapters::dash_store::DashStore;
 use lally::adapters::memory::{
     MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
 };
-use lally::app::Keyspace;
+use lally::adapters::raft::RaftConsensus;
 use lally::app::{Identity, Node, NodeParts, NodeSettings};
+use lally::app::{Keyspace, claim_identity};
 use lally::domain::{
-    Digest, Entry, Key, Liveness, LocalData, MemberState, MemoryLimit, NodeId, QuorumSpec, Start,
-    Timestamp, Value,
+    Digest, Entry, Key, Liveness, LocalData, Member, MemberState, MemoryLimit, NodeId, Phase,
+    QuorumSpec, Start, Timestamp, Value,
 };
 use lally::ports::{Answer, ClientApi, ClientError, Clock, MetadataStore, OpLog, RequestOptions};
 use tokio::time::Instant;
@@ -115,6 +116,22 @@ impl Disk {
         Self { addr: self.addr.clone(), since: self.since, ..Self::new(id) }
     }
 
+    /// As if it had been a member with these before a crash.
+    pub async fn know(&self, all: &[Self]) {
+        let member = |it: &Self| Member {
+            id: NodeId::new(it.id),
+            generation: 2,
+            phase: Phase::Joined,
+            grpc_addr: it.addr.clone(),
+            http_addr: "none:1".into(),
+        };
+        let (mut saved, _) =
+            claim_identity(self.metadata.as_ref(), "lally", NodeId::new(self.id)).await.unwrap();
+        (saved.phase, saved.members) =
+            (Phase::Joined, all.iter().filter(|it| it.id != self.id).map(member).collect());
+        self.metadata.save(&saved).await.unwrap();
+    }
+
     /// A copy of what is on the disk now.
     pub async fn backup(&self) -> Self {
         let metadata = Arc::new(MemoryMetadata::default());
@@ -180,6 +197,7 @@ impl Disk {
             transport: network.transport(&self.addr, cluster),
             detector: Arc::clone(&detector) as _,
             metadata: Arc::clone(&self.metadata) as _,
+            consensus: Arc::new(RaftConsensus::default()),
             quarantine: Arc::clone(&quarantine) as _,
             clock: Arc::clone(&clock) as _,
             hooks: Vec::new(),

@@ -10,6 +10,7 @@ use lally::adapters::dash_store::DashStore;
 use lally::adapters::memory::{
     ManualClock, MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
 };
+use lally::adapters::raft::RaftConsensus;
 use lally::app::Keyspace;
 use lally::app::{Identity, Node, NodeParts, NodeSettings};
 use lally::domain::{
@@ -233,6 +234,7 @@ async fn start(
         transport: Arc::new(Counted { inner, traffic: Arc::clone(traffic) }),
         detector: Arc::new(TrustingDetector::new()),
         metadata,
+        consensus: Arc::new(RaftConsensus::default()),
         quarantine: Arc::new(MemoryQuarantine::default()),
         clock: Arc::new(ManualClock::new(Timestamp::from_nanos(EPOCH))),
         hooks: Vec::new(),

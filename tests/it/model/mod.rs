@@ -6,6 +6,7 @@
 
 mod floors;
 mod home_role;
+mod moves;
 mod node;
 mod rules;
 mod streams;

@@ -38,7 +38,7 @@ enum For {
 }
 
 /// Each call with a body, who may make it (docs/security.md), and what it answers to those.
-const CALLS: [(&str, &str, &str, For, u16); 30] = [
+const CALLS: [(&str, &str, &str, For, u16); 32] = [
     ("GET", "/healthz", "", For::Everybody, 200),
     ("GET", "/readyz", "", For::Everybody, 200),
     ("GET", "/openapi.json", "", For::Everybody, 200),
@@ -67,6 +67,8 @@ const CALLS: [(&str, &str, &str, For, u16); 30] = [
     ("DELETE", "/remove", r#"{"key":"k"}"#, For::Writers, 200),
     ("POST", "/cluster/forget", r#"{"id":"0000000000000001"}"#, For::Admins, 404),
     ("POST", "/cluster/failover", r#"{"id":"0000000000000001"}"#, For::Admins, 404),
+    ("GET", "/layout", "", For::Readers, 200),
+    ("POST", "/layout", r#"{"action":"copies","copies":9,"dry_run":true}"#, For::Admins, 409),
     ("POST", "/admin/compact", "", For::Admins, 200),
     ("PUT", "/admin/log-level", r#"{"level":"info"}"#, For::Admins, 200),
     ("GET", "/admin/backup", "", For::Admins, 200),

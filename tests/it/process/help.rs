@@ -100,6 +100,10 @@ fn every_example_of_a_command_succeeds() {
             // It has nobody to give the role to.
             line += " || [ $? = 1 ]";
         }
+        if line.starts_with("lally layout ") && line != "lally layout --wait" {
+            // A single node refuses these. `layout.rs` has a cluster for them.
+            line += " < /dev/null || [ $? = 1 ]";
+        }
         if line.starts_with("lally watch") {
             // It runs until it is stopped.
             line = format!("timeout 1 {line} || [ $? = 124 ]");

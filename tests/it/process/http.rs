@@ -493,7 +493,7 @@ fn answers_have_the_fields_that_the_description_says_and_no_others() {
             replies.push((name.rsplit('/').next().unwrap(), client.ask("GET", path)));
         }
     }
-    assert_eq!(replies.len(), 28);
+    assert_eq!(replies.len(), 29);
     for (name, reply) in replies {
         assert!(fits(&schemas[name], &reply.json(), schemas), "{name}: {}", reply.body);
     }

@@ -15,13 +15,13 @@ use super::wait::{PATIENCE, eventually, is};
 /// Among its keys are the hash `h`, the set `s` and the sorted set `z`.
 pub const RDB: &[u8] = include_bytes!("../../../fuzz/corpus/rdb/redis-7.0");
 
-fn import(node: &Node, file: &[u8], more: &[&str]) -> Finished {
+pub fn import(node: &Node, file: &[u8], more: &[&str]) -> Finished {
     fs::write(node.setup().dir().join("file"), file).unwrap();
     let addr = node.http().to_string();
     node.setup().run_command(["import", "file", "--addr", &addr].iter().chain(more))
 }
 
-fn export(node: &Node) -> String {
+pub fn export(node: &Node) -> String {
     let exported = node.setup().run_command(["export", "--addr", &node.http().to_string()]);
     assert_eq!(exported.code, Some(0), "{exported:?}");
     exported.stdout

@@ -29,6 +29,7 @@ fn requests() -> Vec<Vec<u8>> {
         with_body("POST /get", r#"{"key":"mutated","consistency":"confirmed","quorum":"all","timeout_ms":50}"#),
         with_body("DELETE /remove", r#"{"key":"mutated","quorum":"majority","timeout_ms":50}"#),
         with_body("POST /cluster/failover", r#"{"id":"00000000000000ff"}"#),
+        with_body("POST /layout", r#"{"action":"remove","node":"00000000000000ff"}"#),
         with_body("POST /cluster/forget", r#"{"id":"00000000000000ff"}"#),
         "POST /add HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n5\r\n{\"key\r\n13\r\n\":\"k\",\"value\":\"v\"}\r\n0\r\n\r\n".to_owned(),
         "GET /nodes HTTP/1.1\r\nhost: x\r\n\r\nGET /cluster HTTP/1.1\r\n\r\n".to_owned(),

@@ -45,13 +45,13 @@ impl Known {
 }
 
 /// `lally watch`, until dropped.
-struct Watching {
+pub struct Watching {
     child: Child,
     known: Arc<Mutex<Known>>,
 }
 
 impl Watching {
-    fn start(node: &Node, args: &[&str]) -> Self {
+    pub fn start(node: &Node, args: &[&str]) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_lally"))
             .arg("watch")
             .args(args)
@@ -79,7 +79,11 @@ impl Watching {
         });
     }
 
-    fn wait_until_known(&self, expected: &[(&str, &str)]) {
+    pub fn has_seen(&self, event: &str) -> bool {
+        self.known.lock().unwrap().events.iter().any(|other| other == event)
+    }
+
+    pub fn wait_until_known(&self, expected: &[(&str, &str)]) {
         eventually("the client knows the state", PATIENCE, || {
             let known = self.known.lock().unwrap();
             let keys = known.keys.iter().map(|(key, value)| (key.as_str(), value.as_str()));

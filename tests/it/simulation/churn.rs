@@ -19,7 +19,7 @@ const FLUSHED_KEYS: u64 = 9;
 const CACHED_KEYS: u64 = 200;
 
 /// How long after its error a write may still be stamped. A paused node executes it when it continues.
-const LATE: Duration = Duration::from_secs(5);
+pub const LATE: Duration = Duration::from_secs(5);
 
 /// More than clocks differ. On two sides of a partition, they decide which write is the later one.
 const SKEW: Duration = Duration::from_secs(1);
@@ -106,7 +106,7 @@ impl Churn {
 
     async fn use_lists(&self, client: &mut Client<'_>, id: u64) {
         let world = client.world();
-        let lists = [(Place::List, "x", "x"), (Place::Pair, "y", "z"), (Place::Pair, "z", "y")];
+        let lists = [(Place::List, "x", "x"), (Place::Pair, "@y", "@z"), (Place::Pair, "@z", "@y")];
         let (place, list, other) = lists[usize::from(world.chance(400)) << world.pick(0..2)];
         let [from, to] = [(); 2].map(|()| world.one_of(&["LEFT", "RIGHT"]).unwrap());
         let (end, count) = (&from[..1], world.one_of(&[1, 2, 3]).unwrap());
@@ -167,7 +167,7 @@ impl Churn {
             self.use_register(client, Action::Read(key)).await;
         }
         self.use_keys(client, Action::Look).await;
-        for (place, list) in [(Place::List, "x"), (Place::Pair, "y"), (Place::Pair, "z")] {
+        for (place, list) in [(Place::List, "x"), (Place::Pair, "@y"), (Place::Pair, "@z")] {
             let pop = format!("SELECT 0;LPOP {list} 9999");
             self.call(client, Action::Pop(0), place, &pop).await;
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use lally::adapters::dash_store::DashStore;
 use lally::adapters::http::ClientOptions;
+use lally::adapters::raft::RaftConsensus;
 use lally::adapters::resp::RedisPrograms;
 use lally::adapters::swim::{Swim, SwimOptions};
 use lally::app::Keyspace;
@@ -44,6 +45,15 @@ pub struct Cluster {
     defaults: (QuorumSpec, Duration),
     pub memory: Memory,
     max_memory: MemoryLimit,
+    pub moves: Option<Moves>,
+}
+
+/// The settings of a cluster that is partitioned, or will be.
+#[derive(Debug, Clone, Copy)]
+pub struct Moves {
+    pub copies: usize,
+    pub replace_after: Duration,
+    pub transfer_rate: u64,
 }
 
 /// How much memory the nodes have.
@@ -202,6 +212,7 @@ impl Cluster {
             defaults: (QuorumSpec::ONE, REQUEST_TIMEOUT),
             memory: Memory::Ample,
             max_memory: MemoryLimit::NONE,
+            moves: None,
         })
     }
 
@@ -219,6 +230,19 @@ impl Cluster {
             Memory::Evicting => MemoryLimit::bytes(world.pick(150_000..250_000)),
             Memory::Short => MemoryLimit::bytes(world.pick(80_000..160_000)),
         };
+        Arc::new(cluster)
+    }
+
+    /// A cluster in which partitions move, and which soon drops tombstones.
+    pub fn with_moves(
+        world: &Arc<World>,
+        quorum: QuorumSpec,
+        moves: Moves,
+        max_absence: Duration,
+    ) -> Arc<Self> {
+        let mut cluster = Arc::into_inner(Self::for_redis(world, quorum, Memory::Ample)).unwrap();
+        cluster.forgetfulness = Forgetfulness { grace: world.millis(10_000..12_000), max_absence };
+        cluster.moves = Some(moves);
         Arc::new(cluster)
     }
 
@@ -287,6 +311,7 @@ impl Cluster {
             transport: Arc::clone(&transport),
             detector: Swim::start(&options, transport),
             metadata: open,
+            consensus: Arc::new(RaftConsensus::default()),
             quarantine: Arc::new(SimQuarantine { world: Arc::clone(world), site }),
             clock: Arc::new(SimClock { world: Arc::clone(world), machine }),
             hooks: Vec::new(),
@@ -312,6 +337,10 @@ impl Cluster {
     }
 
     fn settings(&self, site: Site, seeds: Vec<String>) -> NodeSettings {
+        let mut usual = NodeSettings::new("lally", &Network::addr(site), "none:1");
+        if let Some(Moves { copies, replace_after, transfer_rate }) = self.moves {
+            usual = NodeSettings { copies, replace_after, transfer_rate, ..usual };
+        }
         NodeSettings {
             seeds,
             read_quorum: self.defaults.0,
@@ -331,7 +360,7 @@ impl Cluster {
             },
             random_seed: self.world.pick(0..u64::MAX),
             scans: StoreScans::InPlace,
-            ..NodeSettings::new("lally", &Network::addr(site), "none:1")
+            ..usual
         }
     }
 

@@ -44,6 +44,7 @@ struct Contents {
     moved: i64,
     metadata: Option<NodeMetadata>,
     full: bool,
+    reports_unsynced: bool,
     hangs_until: Duration,
 }
 
@@ -173,6 +174,11 @@ impl Disk {
 
     pub fn hang_until(&self, time: Duration) {
         self.contents().hangs_until = time;
+    }
+
+    /// From now on, the log says what a power cut could take. Moves wait for that, so runs without power cuts save the time.
+    pub fn report_unsynced(&self) {
+        self.contents().reports_unsynced = true;
     }
 
     pub fn set_full(&self, full: bool) {
@@ -349,7 +355,11 @@ impl OpLog for OpenDisk {
 
     fn stats(&self) -> LogStats {
         let appended = self.life_state.lock().unwrap().appended;
-        LogStats { appended, ..LogStats::default() }
+        let contents = self.disk.contents();
+        let ages = contents.appended.iter().rev().map(|at| self.world.now().saturating_sub(*at));
+        let unsynced_for =
+            ages.take_while(|age| contents.reports_unsynced && *age < UNSYNCED).last();
+        LogStats { appended, unsynced_for, ..LogStats::default() }
     }
 
     async fn close(&self) -> Result<(), LogError> {
@@ -373,7 +383,16 @@ impl MetadataStore for OpenDisk {
         tokio::time::sleep(self.world.millis(1..4)).await;
         // A crash in the middle leaves the old metadata.
         self.alive().await;
-        self.disk.contents().metadata = Some(metadata.clone());
+        let before = self.disk.contents().metadata.replace(metadata.clone());
+        let layout = &metadata.layout.layout;
+        if before.is_some_and(|it| it.layout.layout.id != layout.id) {
+            self.world.note(
+                "saves layout",
+                self.site,
+                self.site,
+                Detail::Layout(Arc::clone(layout)),
+            );
+        }
         Ok(())
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! What is simulated and what is checked: `docs/simulation.md`.
 
+mod campaign;
 mod checks;
 mod churn;
 mod cluster;
@@ -14,8 +15,10 @@ mod history;
 mod hung_disks;
 mod linearizability;
 mod losses;
+mod majorities;
 mod network;
 mod one_server;
+mod partitioned;
 pub mod redis_checks;
 mod redis_clients;
 mod registers;

@@ -1,15 +1,14 @@
 //! Whether Redis clients can tell a cluster from one server: the faults, and the tests. The clients are in
 //! `redis_clients.rs`, and what they must not see is in `redis_checks.rs`. `churn.rs` has more of both.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join_all, join4};
 use lally::domain::{Content, InternalKey, QuorumSpec};
 use tokio::time::{Instant, sleep};
 
+use super::campaign::{Campaign, Outcome};
 use super::churn::Churn;
 use super::cluster::{Cluster, Memory};
 use super::groups::Deliveries;
@@ -18,8 +17,7 @@ use super::redis_checks::{History, Promises};
 use super::redis_clients::{Client, Connection};
 use super::runner::settle;
 use super::tests::number;
-use super::world::{Detail, Site, TAIL, World};
-use crate::results;
+use super::world::{Detail, Site, World};
 
 const FAULTY: Duration = Duration::from_secs(14);
 const SETTLED_WITHIN: Duration = Duration::from_secs(60);
@@ -43,7 +41,7 @@ const COUNTED: [&str; 7] = [
 
 /// What goes wrong in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Weather {
+pub enum Weather {
     RestartsAndJoins,
     /// One link at a time, in one direction or in both.
     CutLinks,
@@ -53,7 +51,7 @@ enum Weather {
 }
 
 impl Weather {
-    const fn promises(self, quorum: QuorumSpec) -> Promises {
+    pub const fn promises(self, quorum: QuorumSpec) -> Promises {
         match (self, quorum) {
             (Self::RestartsAndJoins, _) => Promises::NoErrors,
             (Self::CutLinks | Self::HungDisks, _) => Promises::OneServer,
@@ -63,10 +61,16 @@ impl Weather {
     }
 
     async fn blow(self, cluster: &Arc<Cluster>, history: &History) {
-        let (world, network, sites) = (&cluster.world, &cluster.network, cluster.sites());
+        let world = &cluster.world;
         let home = cluster.running().into_iter().find(|node| node.is_home());
-        let any = world.one_of(&sites).unwrap();
+        let any = world.one_of(&cluster.sites()).unwrap();
         let site = home.filter(|_| world.chance(700)).map_or(any, |home| home.site);
+        self.hit(site, cluster, history).await;
+    }
+
+    /// One fault at this site, from its beginning to its end.
+    pub async fn hit(self, site: Site, cluster: &Arc<Cluster>, history: &History) {
+        let (world, network, sites) = (&cluster.world, &cluster.network, cluster.sites());
         let others: Vec<Site> = sites.iter().copied().filter(|other| *other != site).collect();
         let (other, lasts) = (world.one_of(&others).unwrap(), world.millis(100..4_000));
         let fault = match self {
@@ -189,9 +193,6 @@ async fn flush_all(cluster: &Arc<Cluster>) -> Result<(), String> {
     Ok(())
 }
 
-/// The numbers of [`COUNTED`], or what was wrong.
-type Outcome = Result<[u64; COUNTED.len()], (Vec<String>, String)>;
-
 async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
     let all = [Weather::RestartsAndJoins, Weather::CutLinks, Weather::HungDisks, Weather::Storm];
     let weather = all[usize::try_from(seed / 2 % 5).unwrap().min(3)];
@@ -253,7 +254,7 @@ async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
     }
     let logged = world.seen();
     let is_mark = |key: &[u8]| matches!(InternalKey::of(key), Some(InternalKey::Flush(_)));
-    Ok([
+    Ok(vec![
         history.answered() as u64,
         logged.values().filter(|it| matches!(it.content, Content::Floor(_))).count() as u64,
         logged.keys().filter(|(key, _)| is_mark(key.as_bytes())).count() as u64,
@@ -264,77 +265,29 @@ async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
     ])
 }
 
-fn run(seed: u64, tail: usize) -> (Outcome, Arc<World>) {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_time().start_paused(true).build().unwrap().block_on(async {
-        let world = World::new(seed, tail);
-        (simulate(&world, seed).await, world)
-    })
-}
+const CAMPAIGN: Campaign = Campaign {
+    title: "Simulation with Redis clients",
+    result: "LALLY_SIM_REDIS_RESULT",
+    again: "one_seed_with_redis",
+    counted: &COUNTED,
+    simulate: |world, seed| Box::pin(simulate(world, seed)),
+};
 
 /// Seeds 7 and 17 are storms with majority quorums: one with eviction, and one with short memory.
 #[test]
 fn the_same_seed_is_the_same_history_of_redis_clients() {
     for seed in number("LALLY_SIM_SEED").map_or(vec![7, 17], |seed| vec![seed]) {
-        let [one, other] = [(); 2].map(|()| run(seed, usize::MAX).1);
-        for (ours, theirs) in one.tail().lines().zip(other.tail().lines()) {
-            assert_eq!(ours, theirs, "the first event that differs");
-        }
-        assert_eq!(one.fingerprint(), other.fingerprint());
+        CAMPAIGN.replay(seed);
     }
 }
 
-/// `LALLY_SIM_SEEDS` seeds from `LALLY_SIM_FIRST` on. Ten in a row have each weather with both quorums, and
-/// thirty have each of these with each kind of memory.
+/// Ten seeds in a row have each weather with both quorums, and thirty have each of these with each kind of memory.
 #[test]
 fn redis_clients_see_one_server() {
-    let first = number("LALLY_SIM_FIRST").unwrap_or(1);
-    let end = first + number("LALLY_SIM_SEEDS").unwrap_or(10);
-    let next = AtomicU64::new(first);
-    let work = || {
-        let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        let outcomes = seeds.take_while(|seed| *seed < end).map(|seed| (seed, run(seed, TAIL).0));
-        // A campaign takes long, so each failure is shown at once.
-        let show = |seed, wrong: &Vec<String>| eprintln!("seed {seed}: {wrong:?}");
-        let outcomes = outcomes.map(|(seed, it)| (seed, it.map_err(|(wrong, _)| wrong)));
-        outcomes.map(|(seed, it)| (seed, it.inspect_err(|it| show(seed, it)))).collect::<Vec<_>>()
-    };
-    let outcomes: BTreeMap<_, _> = std::thread::scope(|scope| {
-        let other = scope.spawn(work);
-        work().into_iter().chain(other.join().unwrap()).collect()
-    });
-
-    let counts = |at: usize| outcomes.values().flatten().map(move |counts| counts[at]);
-    let lines = COUNTED.iter().enumerate().map(|(at, what)| {
-        let seeds = counts(at).filter(|count| *count > 0).count();
-        format!("- {what}: {} in {seeds} seeds\n", counts(at).sum::<u64>())
-    });
-    let failed = outcomes.iter().filter_map(|(seed, it)| Some((seed, it.as_ref().err()?)));
-    let failed: Vec<_> = failed.map(|(seed, wrong)| format!("seed {seed}: {wrong:?}")).collect();
-    let summary = format!(
-        "- seeds: {first} to {}\n- failed: {}\n{}",
-        end - 1,
-        failed.len(),
-        lines.collect::<Vec<_>>().concat()
-    );
-    eprintln!("{summary}");
-    let result = || format!("# Simulation with Redis clients, {}\n\n{summary}", results::date());
-    results::keep("LALLY_SIM_REDIS_RESULT", result);
-    assert!(
-        failed.is_empty(),
-        "{}\nagain: LALLY_SIM_SEED=… one_seed_with_redis",
-        failed.join("\n")
-    );
-    assert!(counts(0).sum::<u64>() > (end - first) * 300, "clients got hardly anything done");
-    for (at, what) in COUNTED.iter().enumerate().filter(|_| end - first >= 10) {
-        assert!(counts(at).any(|count| count > 0), "no {what}: nothing was checked about them");
-    }
+    CAMPAIGN.run_many(10);
 }
 
-/// With `LALLY_SIM_SEED`: that one, told in full if it fails.
 #[test]
 fn one_seed_with_redis() {
-    if let Err((wrong, events)) = run(number("LALLY_SIM_SEED").unwrap_or(0), usize::MAX).0 {
-        panic!("{events}\n{}", wrong.join("\n"));
-    }
+    CAMPAIGN.run_one();
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// What must hold. Each includes those before it.
@@ -40,7 +40,7 @@ pub enum What {
         number: i64,
         before: i64,
     },
-    /// A call that `churn.rs` checks.
+    /// A call that is checked elsewhere, as in `churn.rs`.
     Churn,
 }
 
@@ -56,11 +56,16 @@ pub struct Event {
 #[derive(Default)]
 pub struct History {
     events: Mutex<Vec<Event>>,
-    stops: Mutex<Vec<(u8, Duration)>>,
+    stops: Arc<Mutex<Vec<(u8, Duration)>>>,
     minorities: Mutex<Vec<(u8, Range<Duration>)>>,
 }
 
 impl History {
+    /// A history for other keys of the same nodes.
+    pub fn sibling(&self) -> Self {
+        Self { stops: Arc::clone(&self.stops), ..Self::default() }
+    }
+
     pub fn note(&self, event: Event) {
         self.events.lock().unwrap().push(event);
     }

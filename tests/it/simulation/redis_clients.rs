@@ -14,7 +14,7 @@ use super::redis_checks::{Event, History, What};
 use super::world::{Detail, Site, World, spawn};
 
 const REGISTER: &str = "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) \
-                        redis.call('publish', 'news', n) return n";
+                        redis.call('publish', '@news', n) return n";
 const RELEASE: &str =
     "if redis.call('get', KEYS[1]) == ARGV[1] then redis.call('del', KEYS[1]) end return 0";
 
@@ -24,6 +24,8 @@ type Reply = Result<Vec<String>, String>;
 pub struct Connection {
     node: Arc<Running>,
     stream: BufReader<DuplexStream>,
+    /// Replaces each `@` in a command.
+    tag: &'static str,
 }
 
 impl Connection {
@@ -34,13 +36,14 @@ impl Connection {
             let serving = serve_stream(theirs, Arc::clone(&server.client), server.redis.clone());
             server.life.run_until_cancelled(Box::pin(world.held(server.site, serving))).await;
         });
-        Self { node: Arc::clone(node), stream: BufReader::new(ours) }
+        Self { node: Arc::clone(node), stream: BufReader::new(ours), tag: "" }
     }
 
     /// Sends commands at once, and returns the last reply.
     pub async fn call(&mut self, commands: &[&[&str]]) -> Reply {
         let encode = |words: &&[&str]| {
-            let strings = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
+            let tagged = words.iter().map(|word| word.replace('@', self.tag));
+            let strings = tagged.map(|word| format!("${}\r\n{word}\r\n", word.len()));
             format!("*{}\r\n{}", words.len(), strings.collect::<Vec<_>>().concat())
         };
         let bytes: String = commands.iter().map(encode).collect();
@@ -88,20 +91,31 @@ pub struct Client<'a> {
     number: i64,
     connections: BTreeMap<Site, Connection>,
     ids: i64,
+    tag: &'static str,
 }
 
 impl<'a> Client<'a> {
     pub fn new(cluster: &'a Cluster, history: &'a History, number: i64) -> Self {
-        Self { cluster, history, number, connections: BTreeMap::new(), ids: 0 }
+        Self { cluster, history, number, connections: BTreeMap::new(), ids: 0, tag: "" }
+    }
+
+    /// The same client, with a hash tag before the keys that it uses together.
+    pub fn with_tag(self, tag: &'static str) -> Self {
+        Self { tag, ..self }
+    }
+
+    fn connect(&self, node: &Arc<Running>) -> Connection {
+        Connection { tag: self.tag, ..Connection::open(self.cluster, node) }
     }
 
     pub fn world(&self) -> &'a World {
         &self.cluster.world
     }
 
-    /// The time between two requests. Runs with short memory are longer, so clients are slower there.
+    /// The time between two requests. Runs with short memory or with moves are longer, so clients are slower there.
     pub fn pause(&self) -> Duration {
-        self.world().millis(0..if self.cluster.memory == Memory::Short { 200 } else { 40 })
+        let is_long = self.cluster.memory == Memory::Short || self.cluster.moves.is_some();
+        self.world().millis(0..if is_long { 200 } else { 40 })
     }
 
     pub async fn run(mut self, end: Instant) {
@@ -120,29 +134,34 @@ impl<'a> Client<'a> {
         let id = self.number * 1_000_000 + self.ids;
         let name = id.to_string();
         match world.pick(0..9) {
-            0 => _ = self.ask(What::Take("counter"), &[&["INCR", "counter"]]).await,
+            0 => _ = self.ask(What::Take("@counter"), &[&["INCR", "@counter"]]).await,
             1 => {
-                _ = self.ask(What::Take("register"), &[&["EVAL", REGISTER, "1", "register"]]).await;
+                _ = self
+                    .ask(What::Take("@register"), &[&["EVAL", REGISTER, "1", "@register"]])
+                    .await;
             }
             2 => {
-                let key = world.one_of(&["counter", "register"]).unwrap();
+                let key = world.one_of(&["@counter", "@register"]).unwrap();
                 self.ask(What::Read(key), &[&["GET", key]]).await;
             }
             3 => {
-                let (job, push) = (["HSET", "jobs", &name, "1"], ["RPUSH", "queue", &name]);
+                let (job, push) = (["HSET", "@jobs", &name, "1"], ["RPUSH", "@queue", &name]);
                 self.ask(What::Push(id), &[&["MULTI"], &job, &push, &["EXEC"]]).await;
             }
             4 => {
-                let pop: &[&str] =
-                    if world.chance(500) { &["LPOP", "queue"] } else { &["BLPOP", "queue", "0.1"] };
+                let pop: &[&str] = if world.chance(500) {
+                    &["LPOP", "@queue"]
+                } else {
+                    &["BLPOP", "@queue", "0.1"]
+                };
                 if let Some(job) = self.ask(What::Pop, &[pop]).await.filter(|job| *job > 0) {
-                    self.ask(What::Job(job), &[&["HGET", "jobs", &job.to_string()]]).await;
+                    self.ask(What::Job(job), &[&["HGET", "@jobs", &job.to_string()]]).await;
                 }
             }
             5 => {
                 // A lock whose holder got an error may never be released.
                 let epoch = world.now().as_secs() / 2;
-                let lock = format!("lock:{epoch}");
+                let lock = format!("@lock:{epoch}");
                 let asked = self.ask(What::Lock(epoch, id), &[&["SET", &lock, &name, "NX"]]).await;
                 if asked != Some(0) {
                     sleep(world.millis(0..60)).await;
@@ -150,36 +169,36 @@ impl<'a> Client<'a> {
                 }
             }
             6 | 7 => {
-                let [from, to] = [(); 2].map(|()| world.one_of(&["a", "b", "c"]).unwrap());
+                let [from, to] = [(); 2].map(|()| world.one_of(&["@a", "@b", "@c"]).unwrap());
                 let (take, give) = (["DECRBY", from, &name], ["INCRBY", to, &name]);
                 self.ask(What::Transfer, &[&["MULTI"], &take, &give, &["EXEC"]]).await;
             }
-            _ => _ = self.ask(What::Sum, &[&["MGET", "a", "b", "c"]]).await,
+            _ => _ = self.ask(What::Sum, &[&["MGET", "@a", "@b", "@c"]]).await,
         }
     }
 
     /// Subscribes for a while. After each message, reads the number that it is about.
     async fn listen(&mut self, end: Instant) {
-        let mut news = Connection::open(self.cluster, &self.pick_node().await);
+        let mut news = self.connect(&self.pick_node().await);
         let (until, mut last) = (end.min(Instant::now() + Duration::from_secs(3)), 0);
-        news.call(&[&["SUBSCRIBE", "news"]]).await.ok();
+        news.call(&[&["SUBSCRIBE", "@news"]]).await.ok();
         while let Ok(Ok(message)) = tokio::time::timeout_at(until, news.read()).await {
             let number = message[2].parse().unwrap();
             let what = What::Heard { number, before: std::mem::replace(&mut last, number) };
-            self.ask(what, &[&["GET", "register"]]).await;
+            self.ask(what, &[&["GET", "@register"]]).await;
         }
     }
 
     /// Takes what is left in the queue, and writes and reads through each node. Returns the errors.
     pub async fn look_at_the_end(mut self) -> Vec<String> {
-        while self.ask(What::Pop, &[&["LPOP", "queue"]]).await.is_some_and(|job| job > 0) {}
-        for key in ["counter", "register"] {
+        while self.ask(What::Pop, &[&["LPOP", "@queue"]]).await.is_some_and(|job| job > 0) {}
+        for key in ["@counter", "@register"] {
             self.ask(What::Read(key), &[&["GET", key]]).await;
         }
-        self.ask(What::Sum, &[&["MGET", "a", "b", "c"]]).await;
+        self.ask(What::Sum, &[&["MGET", "@a", "@b", "@c"]]).await;
         let mut wrong = Vec::new();
         for (count, node) in (1..).zip(self.cluster.running()) {
-            let reply = Connection::open(self.cluster, &node).call(&[&["INCR", "end"]]).await;
+            let reply = self.connect(&node).call(&[&["INCR", "@end"]]).await;
             if reply != Ok(vec![format!("{count}")]) {
                 wrong.push(format!("in the end: {reply:?} from site {}", node.site));
             }
@@ -187,7 +206,7 @@ impl<'a> Client<'a> {
         wrong
     }
 
-    async fn pick_node(&self) -> Arc<Running> {
+    pub async fn pick_node(&self) -> Arc<Running> {
         loop {
             let node = self.cluster.world.one_of(&self.cluster.running());
             if let Some(node) = node.filter(|node| node.client.readiness().is_ok()) {
@@ -216,7 +235,7 @@ impl<'a> Client<'a> {
         let (node, world) = (self.pick_node().await, &self.cluster.world);
         let (site, invoked) = (node.site, world.now());
         let open = self.connections.remove(&site).filter(|it| Arc::ptr_eq(&it.node, &node));
-        let mut connection = open.unwrap_or_else(|| Connection::open(self.cluster, &node));
+        let mut connection = open.unwrap_or_else(|| self.connect(&node));
         // Writes stop while tombstones overflow the memory.
         let patience =
             Duration::from_secs(if self.cluster.memory == Memory::Ample { 10 } else { 90 });

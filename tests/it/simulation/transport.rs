@@ -285,7 +285,11 @@ impl PeerTransport for SimTransport {
     ) -> Result<KeyState, PeerError> {
         let detail = Detail::Key(target.key().clone());
         let work: Work<KeyState> = Arc::new(move |replica| {
-            let copy = replica.read(&target, Caller::default(), call.trace);
+            let copy = replica.read(
+                &target,
+                Caller { shard: call.shard, ..Caller::default() },
+                call.trace,
+            );
             let copy = copy.map_err(|refused| PeerError::Rejected(refused.to_string()));
             Box::pin(std::future::ready(copy))
         });

@@ -66,6 +66,16 @@ impl Cluster {
 
     /// Why the cluster is not what it has to become when nothing is wrong.
     pub fn unsettled(&self) -> Option<String> {
+        self.unsettled_members().or_else(|| {
+            let mut digests: Vec<Digest> =
+                self.running().iter().map(|running| running.store.digest()).collect();
+            digests.dedup();
+            (digests.len() > 1).then(|| "not all hold the same".into())
+        })
+    }
+
+    /// The same without a look at the data.
+    pub fn unsettled_members(&self) -> Option<String> {
         let running = self.running();
         if running.len() != self.sites().into_iter().filter(|site| !self.is_gone(*site)).count() {
             return Some("not every node runs".into());
@@ -81,10 +91,7 @@ impl Cluster {
                 return Some(format!("site {site} {why}"));
             }
         }
-        let mut digests: Vec<Digest> =
-            running.iter().map(|running| running.store.digest()).collect();
-        digests.dedup();
-        (digests.len() > 1).then(|| "not all hold the same".into())
+        None
     }
 
     /// The keys whose memory is not free although they have expired, with the site.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use lally::adapters::dash_store::DashStore;
 use lally::adapters::grpc::{Dial, GrpcOptions, GrpcPeers, ServerOptions, serve_connections};
 use lally::adapters::memory::{MemoryLog, MemoryMetadata, MemoryQuarantine};
+use lally::adapters::raft::RaftConsensus;
 use lally::adapters::swim::{Swim, SwimOptions};
 use lally::app::Keyspace;
 use lally::app::{Identity, Node, NodeParts, NodeSettings, StoreScans};
@@ -139,6 +140,7 @@ async fn live(place: Arc<Place>) -> turmoil::Result {
         detector: Swim::start(&options, transport),
         metadata: Arc::clone(&place.metadata) as _,
         clock: Arc::new(SimClock),
+        consensus: Arc::new(RaftConsensus::default()),
         quarantine: Arc::new(MemoryQuarantine::default()),
         hooks: Vec::new(),
     };

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 
+use lally::domain::layout::Layout;
 use lally::domain::{Content, Key, KeyedEntry, Timestamp, Version};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -289,6 +290,7 @@ pub enum Detail {
     Nothing,
     Entry(KeyedEntry),
     Key(Key),
+    Layout(Arc<Layout>),
     Text(String),
 }
 
@@ -305,6 +307,7 @@ impl fmt::Display for Event {
         match &self.detail {
             Detail::Nothing => Ok(()),
             Detail::Key(key) => write!(f, "{key}"),
+            Detail::Layout(layout) => write!(f, "{layout:x?}"),
             Detail::Text(text) => f.write_str(text),
             Detail::Entry(write) => {
                 let value = write
@@ -337,6 +340,7 @@ impl Trace {
         match &event.detail {
             Detail::Nothing => {}
             Detail::Key(key) => self.mix(text(&key.to_text())),
+            Detail::Layout(layout) => self.mix(layout.id.version),
             Detail::Text(words) => self.mix(text(words)),
             Detail::Entry(write) => {
                 self.mix(text(&write.key.to_text()));

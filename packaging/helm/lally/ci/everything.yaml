@@ -1,5 +1,9 @@
 # Every value differs from its default: for packaging/check.
 replicas: 5
+copies: 3
+zoneLabel: topology.kubernetes.io/zone
+scaleDownEnv:
+  - {name: LALLY_CA, value: /etc/lally/tls/ca.pem}
 image:
   repository: registry.example/lally
   tag: "1.2.3"

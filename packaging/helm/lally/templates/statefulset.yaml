@@ -1,4 +1,7 @@
 {{- $name := include "lally.name" . -}}
+{{- if lt (int .Values.replicas) (int .Values.copies) -}}
+{{- fail "replicas must not be less than copies" -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -44,6 +47,14 @@ spec:
           labelSelector:
             matchLabels:
               {{- include "lally.labels" . | nindent 14 }}
+        {{- if .Values.zoneLabel }}
+        - maxSkew: 1
+          topologyKey: {{ .Values.zoneLabel }}
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels:
+              {{- include "lally.labels" . | nindent 14 }}
+        {{- end }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
         {{- toYaml . | nindent 8 }}
@@ -84,6 +95,16 @@ spec:
               value: $(POD_NAME).{{ $name }}-peers.$(POD_NAMESPACE).svc
             - name: LALLY_SEED_NODE
               value: {{ include "lally.seeds" . }}
+            {{- if ne (toString .Values.copies) "all" }}
+            - name: LALLY_COPIES
+              value: {{ quote .Values.copies }}
+            {{- end }}
+            {{- with .Values.zoneLabel }}
+            - name: LALLY_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['{{ . }}']
+            {{- end }}
             {{- range $key, $value := .Values.config }}
             - name: LALLY_{{ upper $key }}
               {{- /* Numbers of a file of values are floating: large ones would get an exponent. */}}

@@ -4,7 +4,7 @@
 //! get its name. So a file with that name is a complete backup, whatever was interrupted.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -13,6 +13,8 @@ use crate::adapters::file_aof::files::files::{
     DRAFT, FileHeader, FileKind, LogFiles, draft_of, failed, file_name, publish, sync_dir,
 };
 use crate::adapters::file_aof::read::reader::{corrupt, read_all};
+use crate::adapters::transfer::backup::{RDB_NAME, verify_rdb};
+use crate::adapters::transfer::redis_files::is_from_redis;
 use crate::ports::LogError;
 
 /// Only the owner has access, because a backup holds users' data.
@@ -42,7 +44,7 @@ pub struct BackupDir {
 pub struct BackupWritten {
     /// Its file.
     pub path: PathBuf,
-    /// Records in it.
+    /// Records in it. For a partitioned cluster, these are keys.
     pub records: u64,
     /// Its length.
     pub bytes: u64,
@@ -117,7 +119,7 @@ impl BackupDir {
         Ok(Self { dir, _lock: lock, draft, file, bytes, unsynced, is_new, is_complete })
     }
 
-    /// The file that a complete backup has in its directory.
+    /// The file that a complete backup of a log has in its directory.
     pub fn file_in(dir: &Path) -> PathBuf {
         dir.join(file_name(FileKind::Snapshot, 1))
     }
@@ -144,8 +146,15 @@ impl BackupDir {
     /// [`BackupError`]. The backup is removed then.
     pub fn finish(mut self) -> Result<BackupWritten, BackupError> {
         self.file.sync_all().map_err(|error| self.failed(error))?;
-        let records = self.verify().map_err(BackupError::Incomplete)?;
-        let path = Self::file_in(&self.dir);
+        let (records, path) = if is_from_redis(&self.draft) {
+            self.file.rewind().map_err(|error| self.failed(error))?;
+            let keys =
+                verify_rdb(&self.file).map_err(|it| corrupt(&self.draft, 0, &it.to_string()));
+            (keys, self.dir.join(RDB_NAME))
+        } else {
+            (self.verify(), Self::file_in(&self.dir))
+        };
+        let records = records.map_err(BackupError::Incomplete)?;
         publish(&self.draft, &path).map_err(|unmade| match LogError::from(unmade) {
             LogError::DiskFull => {
                 BackupError::DiskFull { dir: self.dir.clone(), bytes: self.bytes }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::http::Response;
 use futures_util::{StreamExt, stream};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::adapters::clients::access::AuthorizedClient;
 use crate::adapters::clients::errors::{ApiError, Code};
@@ -20,8 +20,7 @@ use crate::adapters::http::json::render;
 use crate::adapters::http::json::render::{ResponseBody, WorstStatus};
 use crate::adapters::http::json::status::status;
 use crate::adapters::http::request::limits::SizeLimits;
-use crate::domain::{Cursor, Key, Role};
-use crate::ports::Listing;
+use crate::domain::{Key, Role};
 
 use super::http_api::{HttpApi, outcome};
 
@@ -36,12 +35,6 @@ pub(crate) const MAX_BATCHES: usize = 64;
 
 /// How long a batch waits for its turn.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How many keys are counted at a time.
-const COUNTED_KEYS: usize = 100_000;
-
-/// How long a count may take.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn batch(
     State(http_api): State<Arc<HttpApi>>,
@@ -181,18 +174,7 @@ pub(crate) async fn count(
     let work = async {
         let prefix = parse_count(&body?.0)?;
         client.check_prefix(&prefix)?;
-        let deadline = Instant::now() + COUNT_TIMEOUT;
-        let (mut count, mut next) = (0, Some(Cursor::default()));
-        while let Some(from) = next {
-            if Instant::now() >= deadline {
-                let message = "there are too many keys to count within 10 s";
-                return Err(ApiError::new(Code::Overloaded, message));
-            }
-            let listing = Listing { prefix: prefix.clone(), from, limit: COUNTED_KEYS };
-            let page = http_api.api.list(listing).await?;
-            count += page.keys.len() as u64;
-            next = page.next;
-        }
+        let count = http_api.api.count(prefix).await?;
         Ok((Outcome::Success, render::count(count)))
     };
     http_api.answer(ClientCall::Count, work).await

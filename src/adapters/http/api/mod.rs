@@ -3,6 +3,7 @@
 pub(crate) mod data_request;
 pub(crate) mod http_api;
 pub(crate) mod inspect;
+mod layout;
 pub(crate) mod many_keys;
 pub(crate) mod openapi;
 pub(crate) mod operators;

@@ -12,6 +12,7 @@ use crate::adapters::http::json::render::ResponseBody;
 use crate::adapters::http::json::{render, render_cluster};
 use crate::adapters::http::metrics::exporter::CONTENT_TYPE;
 use crate::adapters::http::request::guard::no_such_path;
+use crate::adapters::transfer;
 use crate::domain::Forgotten;
 
 use super::http_api::HttpApi;
@@ -40,7 +41,7 @@ pub(crate) async fn readiness(State(http_api): State<Arc<HttpApi>>) -> Response<
 }
 
 pub(crate) async fn cluster(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
-    render_cluster::cluster(&http_api.api.cluster())
+    render_cluster::cluster(&http_api.api.cluster(), http_api.api.layout().copies)
 }
 
 pub(crate) async fn failover(
@@ -82,7 +83,7 @@ pub(crate) async fn set_log_level(
 }
 
 pub(crate) async fn backup(State(http_api): State<Arc<HttpApi>>) -> Response<Body> {
-    match http_api.api.backup().await {
+    match transfer::backup::begin(http_api.api.as_ref()).await {
         Ok(stream) => render_cluster::backup(stream),
         Err(error) => render::refusal(&error.into()).map(Body::new),
     }

@@ -20,7 +20,7 @@ use crate::ports::OpKind;
 use super::data_request::DataCall;
 use super::http_api::HttpApi;
 use super::raw_values::VALUES_PATH;
-use super::{inspect, many_keys, operators, transfer, watch};
+use super::{inspect, layout, many_keys, operators, transfer, watch};
 
 /// The path of the call with changes as they happen.
 pub(crate) const WATCH_PATH: &str = "/watch";
@@ -281,6 +281,26 @@ pub(crate) const ROUTES: &[Route] = &[
             ("GET", "/cluster/safe-to-stop"),
             READ,
             ("safeToStop", "Whether this node can be stopped now"),
+        )
+    },
+    Route {
+        handler: |method| on(method, layout::show),
+        response: Content::Schema("Layout"),
+        ..call(
+            ("GET", "/layout"),
+            READ,
+            ("layout", "Which nodes hold which partitions, and what moves wait for"),
+        )
+    },
+    Route {
+        handler: |method| on(method, layout::change),
+        request: Some(Content::Schema("LayoutChange")),
+        response: Content::Schema("Layout"),
+        errors: &[Conflict, NotReady],
+        ..call(
+            ("POST", "/layout"),
+            ADMIN,
+            ("changeLayout", "Changes the layout, or shows what a change would do"),
         )
     },
     Route {

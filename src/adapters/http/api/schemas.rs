@@ -141,7 +141,7 @@ pub(super) fn schemas() -> Value {
             "status": success,
             "settings": { "type": "object", "additionalProperties": answer(json!({
                 "value": {}, "source": text, "name": optional_text })) } }));
-    json!({
+    let mut all = json!({
         "GetRequest": request(&["key"], json!({
             "key": key, "member": member, "quorum": quorum, "timeout_ms": timeout,
             "consistency": consistency })),
@@ -213,7 +213,7 @@ pub(super) fn schemas() -> Value {
         "Error": answer(json!({ "status": { "const": "error" }, "code": codes, "message": text })),
         "Done": answer(json!({ "status": success, "message": text })),
         "Nodes": answer(json!({ "status": success, "nodes": texts })),
-        "Cluster": answer(json!({
+        "Cluster": with_optional(answer(json!({
             "status": success,
             "cluster": text,
             "node": answer(json!({
@@ -221,6 +221,7 @@ pub(super) fn schemas() -> Value {
                 "keys": count, "memory_bytes": count })),
             "members": { "type": "array", "items": reference("Member") },
             "keys": count, "tombstones": count, "digest": node_id, "horizon": time, "term": count })),
+            "copies", count.clone()),
         "Member": answer(json!({
             "id": node_id, "grpc_addr": text, "http_addr": text, "state": state, "home": flag,
             "hints": count, "in_sync": flag,
@@ -232,7 +233,54 @@ pub(super) fn schemas() -> Value {
         "Compacted": answer(json!({
             "status": success, "records": count, "bytes_before": count, "bytes_after": count,
             "message": text })),
-    })
+    });
+    // The macro above is at its recursion limit.
+    if let Some(all) = all.as_object_mut() {
+        all.insert("Layout".into(), layout(&node_id));
+        all.insert("LayoutChange".into(), layout_change(&forgotten));
+    }
+    all
+}
+
+fn layout(node_id: &Value) -> Value {
+    let list = |items: &Value| json!({ "type": "array", "items": items });
+    let (text, flag) = (json!({ "type": "string" }), json!({ "type": "boolean" }));
+    let count = json!({ "type": "integer", "minimum": 0 });
+    let optional_text = json!({ "type": ["string", "null"] });
+    let optional_count = json!({ "type": ["integer", "null"], "minimum": 0 });
+    let (ids, ranges) = (list(node_id), list(&list(&count)));
+    let node = answer(json!({
+        "id": node_id, "http_addr": optional_text, "grpc_addr": optional_text, "zone": text,
+        "state": { "type": "string", "enum": ["active", "removed", "replaced", "lost"] },
+        "up": flag, "voter": flag, "partitions": count, "planned": count, "strays": optional_count,
+        "keys": optional_count, "live_bytes": optional_count, "max_memory": optional_count }));
+    let shard = answer(json!({
+        "owners": ids, "home": optional_text, "partitions": count, "ranges": ranges }));
+    let moving = answer(json!({
+        "from": ids, "to": ids, "partitions": count, "ranges": ranges, "switched": flag,
+        "waits_for": text }));
+    let layout = answer(json!({
+        "status": { "const": "success" }, "version": count,
+        "copies": { "oneOf": [count, { "const": "all" }] }, "paused": flag, "leader": optional_text,
+        "settled": flag, "to_move": count, "waits_for": optional_text, "partitions_short": count,
+        "partitions_down": count, "nodes": list(&node), "shards": list(&shard),
+        "moves": list(&moving) }));
+    let command = answer(json!({ "command": text, "count": count, "keys": list(&text) }));
+    with_optional(layout, "cross_slot", list(&command))
+}
+
+fn layout_change(node_id: &Value) -> Value {
+    let action = |names: &[&str]| json!({ "type": "string", "enum": names });
+    let dry_run = json!({ "type": "boolean", "description": "Only check the change." });
+    json!({ "oneOf": [
+        request(&["action"], json!({
+            "action": action(&["apply", "pause", "recover"]), "dry_run": dry_run })),
+        request(&["action", "copies"], json!({
+            "action": action(&["copies"]), "dry_run": dry_run,
+            "copies": { "type": "integer", "minimum": 1, "maximum": u8::MAX } })),
+        request(&["action", "node"], json!({
+            "action": action(&["remove", "add"]), "node": node_id, "dry_run": dry_run })),
+    ] })
 }
 
 /// The schema of a request body: these fields and no others.

@@ -672,6 +672,7 @@ mod tests {
     #[tokio::test]
     async fn cluster_shows_this_node_the_others_and_the_digest() {
         let mut api = MockClientApi::new();
+        api.expect_layout().returning(Arc::default);
         api.expect_cluster().return_once(two_nodes);
         let (status, body) = get_from(&app(api), "/cluster").await;
         assert_eq!(status, 200);
@@ -741,6 +742,7 @@ mod tests {
     async fn metrics_show_requests_members_and_the_node() {
         let mut api = MockClientApi::new();
         api.expect_get().return_once(|_, _| Ok(found(None)));
+        api.expect_layout().returning(Arc::default);
         api.expect_cluster().returning(two_nodes);
         api.expect_readiness().returning(|| Ok(None));
         let total = Duration::from_millis(2_500);

@@ -54,7 +54,7 @@ pub(crate) async fn export(
         response
             .headers_mut()
             .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-        response.headers_mut().insert(transfer::export::KEYS_HEADER, snapshot.records.len().into());
+        response.headers_mut().insert(transfer::export::KEYS_HEADER, snapshot.totals.keys.into());
         pieces = Some(transfer::export::export(snapshot, format));
         Ok((Outcome::Success, response))
     };

@@ -60,7 +60,7 @@ pub enum DownloadError {
     },
     /// The backup was interrupted.
     #[error(
-        "the backup was interrupted: {reason}. The node stopped, the connection was lost, or the node cannot read its log; see the log messages of the node"
+        "the backup was interrupted: {reason}. A node stopped, the connection was lost, or the node cannot read its log; see the log messages of the node"
     )]
     BrokenOff {
         /// What is known about the reason.

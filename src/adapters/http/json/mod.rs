@@ -2,6 +2,7 @@
 
 pub(crate) mod fields;
 pub(crate) mod json_text;
+pub(crate) mod layout;
 pub(crate) mod many_fields;
 pub(crate) mod member_fields;
 pub(crate) mod option_fields;

@@ -23,8 +23,8 @@ pub(crate) fn nodes(addresses: &[String]) -> Response<ResponseBody> {
     json(StatusCode::OK, out)
 }
 
-/// The response to `/cluster`.
-pub(crate) fn cluster(status: &ClusterStatus) -> Response<ResponseBody> {
+/// The response to `/cluster`. `copies` is 0 unless the cluster is partitioned.
+pub(crate) fn cluster(status: &ClusterStatus, copies: usize) -> Response<ResponseBody> {
     let mut out = Vec::with_capacity(2 * ENVELOPE_BYTES + 160 * status.members.len());
     out.extend_from_slice(br#"{"status":"success","cluster":"#);
     push_text(&mut out, &status.cluster);
@@ -67,6 +67,10 @@ pub(crate) fn cluster(status: &ClusterStatus) -> Response<ResponseBody> {
     push_optional_timestamp(&mut out, status.horizon);
     out.extend_from_slice(br#","term":"#);
     push_number(&mut out, status.term);
+    if copies > 0 {
+        out.extend_from_slice(br#","copies":"#);
+        push_number(&mut out, copies as u64);
+    }
     out.push(b'}');
     json(StatusCode::OK, out)
 }

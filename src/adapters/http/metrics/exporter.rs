@@ -22,8 +22,8 @@ use crate::ports::{
     ReloadStats, ReplyTimes, SyncTimes,
 };
 
-use super::delivery_metrics;
 use super::process::ProcessCollector;
+use super::{delivery_metrics, layout_metrics};
 use crate::adapters::clients::metrics::{BOUNDS, ClientCall, Metrics, Outcome};
 
 /// The media type of what [`Exporter::render`] returns.
@@ -87,6 +87,7 @@ impl Collector for Scrape {
         Self::encode_disk(&stats.log, &mut encoder)?;
         Self::encode_reloads(stats.reloads, &mut encoder)?;
         self.encode_counters(&stats, &mut encoder)?;
+        layout_metrics::encode(&self.api.layout(), cluster.node.member.id, &stats, &mut encoder)?;
         delivery_metrics::encode(&stats.deliveries, &mut encoder)
     }
 }
@@ -521,6 +522,7 @@ mod tests {
             deliveries: vec![DeliveryStats::default()],
             ..NodeStats::default()
         });
+        api.expect_layout().returning(Arc::default);
         api.expect_cluster().returning(|| ClusterStatus {
             cluster: "lally".into(),
             home: None,

@@ -2,4 +2,5 @@
 
 pub(crate) mod delivery_metrics;
 pub(crate) mod exporter;
+mod layout_metrics;
 pub(crate) mod process;

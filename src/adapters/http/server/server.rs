@@ -394,6 +394,16 @@ mod tests {
             Ok(None)
         }
 
+        async fn count(&self, _: Vec<u8>) -> Result<u64, crate::ports::ClientError> {
+            Err(crate::ports::ClientError::ShuttingDown)
+        }
+
+        async fn snapshot_for_backup(
+            &self,
+        ) -> Result<crate::ports::Snapshot, crate::ports::ClientError> {
+            Err(crate::ports::ClientError::ShuttingDown)
+        }
+
         async fn snapshot(
             &self,
             _: Vec<u8>,
@@ -403,6 +413,18 @@ mod tests {
 
         fn home(&self) -> Option<crate::domain::Home> {
             None
+        }
+
+        fn layout(&self) -> Arc<crate::domain::layout::Layout> {
+            Arc::default()
+        }
+
+        fn home_of(&self, _: crate::domain::layout::ShardId) -> Option<crate::domain::NodeId> {
+            None
+        }
+
+        fn layout_api(&self) -> Arc<dyn crate::ports::LayoutApi> {
+            unreachable!()
         }
 
         async fn wait_for_copies(
@@ -419,6 +441,10 @@ mod tests {
             _: Option<String>,
         ) -> Result<(), crate::ports::ClientError> {
             Ok(())
+        }
+
+        async fn cross_slot(&self) -> Vec<crate::ports::CrossSlot> {
+            Vec::new()
         }
 
         async fn ask_all(&self, _: bytes::Bytes) -> Vec<bytes::Bytes> {

@@ -12,13 +12,15 @@ use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 
 use crate::adapters::clients::errors::Code;
+use crate::adapters::clients::metrics::Outcome;
 use crate::adapters::clients::reply_budget::{Reservation, UNCOUNTED_BYTES};
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::parser::Argument;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::{Shared, encode_texts};
+use crate::domain::layout::PartitionSet;
 use crate::domain::{Access, Key, Role};
-use crate::ports::{Program, Transaction};
+use crate::ports::{Program, ProgramAnswer, Reach, Transaction, Verdict};
 
 use super::command::{Command, Flags};
 use super::context::Context;
@@ -30,7 +32,7 @@ use super::watched::{Watched, WatchedKeys};
 const FORM: u8 = 1;
 
 /// When the replies have this length, the rest of the commands is carried out later, unless this is a transaction.
-const MAX_REPLY_BYTES: usize = 4 << 20;
+pub(crate) const MAX_REPLY_BYTES: usize = 4 << 20;
 
 /// The same when so many entries are written. That takes about 50 ms, and other clients wait meanwhile.
 const MAX_WRITES: usize = 16_384;
@@ -42,7 +44,10 @@ const MAX_SCRIPT_TIME: Duration = Duration::from_millis(2);
 const POPPED: (usize, usize) = (64, 4_000_000);
 
 /// The outcome of a command that is carried out later.
-const LATER: u8 = u8::MAX;
+pub(crate) const LATER: u8 = u8::MAX;
+
+/// The outcome of one that has missed its quorum.
+const PARTIAL: u8 = LATER - 1;
 
 /// What commands need to know of the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,6 +71,8 @@ pub(crate) struct Batch {
     pub(crate) commands: Vec<(&'static Command, Range<usize>)>,
     /// Set for a transaction.
     pub(crate) watched: Option<WatchedKeys>,
+    /// The partitions that its listings cover, unless these are all.
+    pub(super) listed: Option<PartitionSet>,
     /// How long the replies may be, if they are for another node.
     max_reply_bytes: usize,
     /// The memory of the replies, from when they are written on this node until the connection has them.
@@ -81,6 +88,7 @@ impl Batch {
             arguments: Vec::new(),
             commands: Vec::new(),
             watched: None,
+            listed: None,
             max_reply_bytes: usize::MAX,
             reserved: Mutex::default(),
         }
@@ -96,13 +104,31 @@ impl Batch {
         self.commands.push((command, begun..self.arguments.len()));
     }
 
+    /// An empty batch of the same client, for some of the same arguments.
+    pub(crate) fn without_commands(&self) -> Self {
+        Self {
+            watched: self.watched.clone(),
+            ..Self::new(Arc::clone(&self.server), self.caller.clone(), self.buffer.clone())
+        }
+    }
+
+    /// A copy whose listings cover only these partitions.
+    pub(crate) fn listing(&self, partitions: PartitionSet) -> Self {
+        Self {
+            arguments: self.arguments.clone(),
+            commands: self.commands.clone(),
+            listed: Some(partitions),
+            ..self.without_commands()
+        }
+    }
+
     /// The commands that were not carried out yet.
     pub(crate) fn rest(&self, outcomes: &[u8]) -> Option<Self> {
         let first = outcomes.iter().position(|outcome| *outcome == LATER)?;
         Some(Self {
             arguments: self.arguments.clone(),
             commands: self.commands.get(first..)?.to_vec(),
-            ..Self::new(Arc::clone(&self.server), self.caller.clone(), self.buffer.clone())
+            ..self.without_commands()
         })
     }
 
@@ -136,21 +162,47 @@ impl Batch {
     /// Appends the replies in an answer to `out`. Returns the rest of the answer: the report, and the outcomes, one byte for each command. That
     /// is 0 for success, or one more than the number of the error in the metrics, or [`LATER`].
     ///
-    /// Returns `None` if another node has written long replies, and the room for them was used up meanwhile.
+    /// Fails if the quorum was missed, or if another node has written long replies, and the room for them was used up meanwhile.
     pub(crate) fn take_replies(
         &self,
-        mut answer: Bytes,
+        answer: ProgramAnswer,
         out: &mut Reply,
-    ) -> Option<(Report, Vec<u8>)> {
+    ) -> Result<(Report, Vec<u8>), CommandError> {
+        const DROPPED: CommandError = CommandError::new(
+            "BUSY the reply was dropped, because other replies use up max_reply_memory; a write may have taken effect",
+        );
+        let ProgramAnswer { reply: mut answer, verdict: Verdict::Success, .. } = answer else {
+            return Err(CommandError::PARTIAL);
+        };
         let outcomes = answer.split_off(answer.len().saturating_sub(self.commands.len())).to_vec();
-        let report = Report::split_off(&mut answer)?;
+        let report = Report::split_off(&mut answer).ok_or(DROPPED)?;
         let reserved = self.reserved.lock().take();
         if reserved.is_none() && answer.len() > UNCOUNTED_BYTES && !out.reserve(answer.len()) {
             out.refused = None;
-            return None;
+            return Err(DROPPED);
         }
         out.append(answer);
-        Some((report, outcomes))
+        Ok((report, outcomes))
+    }
+
+    /// Begins a transaction. If it must not run, this returns the whole answer instead.
+    fn begin<'a>(&'a self, context: &mut Context<'a>, watched: &WatchedKeys) -> Option<Vec<u8>> {
+        let (mut report, mut outcome) = (Report::default(), 0);
+        if let Err(error) = context.enter("exec", self.transaction_scope()) {
+            context.reply.error(&error);
+            outcome = outcome_of(&error);
+            report.errors.extend(context.error_at(0).map(|text| (0, text)));
+        } else if watched.iter().any(|(key, seen)| seen.has_changed(context.data, key)) {
+            context.reply.null_array();
+        } else {
+            context.reply.array(self.commands.len());
+            context.data.begin();
+            return None;
+        }
+        let mut answer = std::mem::take(&mut context.reply.bytes);
+        report.encode(&mut answer);
+        answer.resize(answer.len() + self.commands.len(), outcome);
+        Some(answer)
     }
 }
 
@@ -159,22 +211,17 @@ impl Program for Batch {
         let mut outcomes = Vec::with_capacity(self.commands.len());
         let mut reply = Reply::new(&self.server.reply_budget, self.caller.is_resp3);
         reply.max_bytes = self.max_reply_bytes;
-        if let Some(watched) = &self.watched {
-            if watched.iter().any(|(key, seen)| seen.has_changed(data, key)) {
-                reply.null_array();
-                Report::default().encode(&mut reply.bytes);
-                reply.bytes.resize(reply.bytes.len() + self.commands.len(), 0);
-                return reply.bytes;
-            }
-            reply.array(self.commands.len());
-            data.begin();
-        }
+        let mut scopes =
+            (self.watched.is_none() && data.is_partitioned()).then(|| self.scopes().into_iter());
         let mut context = Context {
             db: self.caller.db,
             reporter: Reporter::new(self.caller.tracks),
             is_waiting: self.caller.is_waiting,
             ..Context::new(data, reply, &self.caller.access, &self.server)
         };
+        if let Some(answer) = self.watched.as_ref().and_then(|it| self.begin(&mut context, it)) {
+            return answer;
+        }
         let mut arguments: Vec<&[u8]> = Vec::with_capacity(8);
         let (mut is_kept, written_before) = (true, context.data.written());
         let mut first_script = None;
@@ -188,7 +235,8 @@ impl Program for Batch {
         for (command, range) in &self.commands {
             let is_long = context.reply.bytes.len() > MAX_REPLY_BYTES
                 || context.data.written() > written_before + MAX_WRITES;
-            if self.watched.is_none() && (is_long || is_slow(command)) {
+            let is_out_of_reach = scopes.as_ref().is_some_and(|it| it.len() == 0);
+            if self.watched.is_none() && (is_long || is_out_of_reach || is_slow(command)) {
                 outcomes.resize(self.commands.len(), LATER);
                 break;
             }
@@ -203,7 +251,13 @@ impl Program for Batch {
                 outcomes.push(0);
                 continue;
             }
-            let outcome = context.execute(command, &arguments);
+            let outcome = if let Some(scope) = scopes.as_mut().and_then(Iterator::next) {
+                context.execute_within(scope, command, &arguments)
+            } else if command.may_cross_slots() && self.watched.is_none() {
+                context.execute_within(self.scope_of(command, range), command, &arguments)
+            } else {
+                context.execute(command, &arguments)
+            };
             if let Some(error) = context.error_at(begun) {
                 context.reporter.report.errors.insert(outcomes.len(), error);
             }
@@ -275,6 +329,10 @@ impl Program for Batch {
         self.commands.iter().any(|(command, _)| command.group == "scripting")
     }
 
+    fn reach(&self) -> Reach {
+        self.find_reach()
+    }
+
     fn encode(&self) -> Bytes {
         let Caller { db, is_resp3, is_waiting, tracks, access } = &self.caller;
         let mut out = Vec::with_capacity(64 + self.buffer.len().min(1 << 16));
@@ -285,7 +343,8 @@ impl Program for Batch {
         };
         out.put_u32(*db);
         let tracks = u8::from(tracks.reads) << 2 | u8::from(tracks.writes) << 3;
-        out.put_u8(u8::from(*is_resp3) | u8::from(*is_waiting) << 1 | tracks);
+        let is_listed = u8::from(self.listed.is_some()) << 4;
+        out.put_u8(u8::from(*is_resp3) | u8::from(*is_waiting) << 1 | tracks | is_listed);
         encode_access(access, &mut out);
         let room = self.max_reply_bytes.min(self.server.reply_budget.room());
         out.put_u32(u32::try_from(room).unwrap_or(u32::MAX));
@@ -303,6 +362,9 @@ impl Program for Batch {
         for (_, range) in &self.commands {
             out.put_u32(u32::try_from(range.len()).unwrap_or(u32::MAX));
             self.arguments_of(range).for_each(|argument| text(&mut out, argument));
+        }
+        if let Some(listed) = &self.listed {
+            encode_partitions(listed, &mut out);
         }
         out.into()
     }
@@ -349,7 +411,25 @@ pub(crate) fn decode(server: &Arc<Shared>, bytes: &Bytes) -> Option<Batch> {
         let name = bytes.get(batch.arguments.get(begun)?.clone())?;
         batch.commands.push((Command::find(name)?, begun..batch.arguments.len()));
     }
+    if flags & 16 != 0 {
+        batch.listed = Some(decode_partitions(&mut rest)?);
+    }
     rest.is_empty().then_some(batch)
+}
+
+/// Writes the number of runs, and the first and the last partition of each.
+pub(crate) fn encode_partitions(partitions: &PartitionSet, out: &mut Vec<u8>) {
+    let runs = partitions.runs();
+    out.put_u16(u16::try_from(runs.len()).unwrap_or(u16::MAX));
+    for (first, last) in runs {
+        out.put_u16(first);
+        out.put_u16(last);
+    }
+}
+
+pub(crate) fn decode_partitions(rest: &mut &[u8]) -> Option<PartitionSet> {
+    let mut next = || rest.try_get_u16().ok();
+    (0..next()?).map(|_| next().zip(next())).collect::<Option<Vec<_>>>()?.try_into().ok()
 }
 
 pub(super) fn encode_access(access: &Access, out: &mut Vec<u8>) {
@@ -380,12 +460,17 @@ pub(super) fn decode_access(rest: &mut &[u8]) -> Option<Access> {
 
 /// The outcome of a command that has failed.
 pub(crate) fn outcome_of(error: &CommandError) -> u8 {
-    1 + error.code() as u8
+    if *error == CommandError::PARTIAL { PARTIAL } else { 1 + error.code() as u8 }
 }
 
-/// The error of a command in the metrics.
-pub(crate) fn code(outcome: u8) -> Option<Code> {
-    Code::ALL.get(usize::from(outcome.checked_sub(1)?)).copied()
+/// The outcome of a command in the metrics.
+pub(crate) fn counted_as(outcome: u8) -> Outcome {
+    match outcome {
+        0 => Outcome::Success,
+        _ => Code::ALL
+            .get(usize::from(outcome - 1))
+            .map_or(Outcome::Partial, |code| Outcome::Refused(*code)),
+    }
 }
 
 #[cfg(test)]
@@ -409,7 +494,7 @@ mod tests {
         batch.push(Command::find(b"get").unwrap(), vec![5..8, 3..4]);
         let seen = Watched { newest: Timestamp::from_nanos(7), checksum: 9 };
         batch.watched = Some([(Key::new("k").unwrap(), seen)].into());
-        batch
+        batch.listing(PartitionSet::all())
     }
 
     #[test]

@@ -49,6 +49,10 @@ impl Flags {
     pub(crate) const MATCHES: u32 = 1 << 16;
     /// Its last argument may be a number of elements that it removes and returns.
     pub(crate) const POPS_MANY: u32 = 1 << 17;
+    /// Its keys may be in several slots.
+    pub(crate) const DIVISIBLE: u32 = 1 << 18;
+    /// May use keys that are not among its arguments.
+    pub(crate) const FINDS_KEYS: u32 = 1 << 19;
 
     /// Their names in Redis.
     const NAMES: [(u32, &'static str); 6] = [
@@ -96,6 +100,13 @@ impl Keys {
 
     pub(crate) const fn with_destination(find: FindKey) -> Self {
         Self { destination: Some(find), ..Self::ONE }
+    }
+
+    pub(crate) const fn may_be_several(&self) -> bool {
+        self.last.cast_unsigned() != self.first
+            || self.step == 0
+            || self.counted_at > 0
+            || self.destination.is_some()
     }
 
     /// The keys among these arguments.
@@ -219,6 +230,23 @@ impl Command {
     /// Whether a script may call it.
     pub(crate) const fn works_in_scripts(&self) -> bool {
         !self.is_deferred() && !self.has(Flags::NO_SCRIPT)
+    }
+
+    /// Whether it can get `CROSSSLOT`, outside of transactions and scripts.
+    pub(crate) const fn may_cross_slots(&self) -> bool {
+        self.has(Flags::FINDS_KEYS) || (self.keys.may_be_several() && !self.has(Flags::DIVISIBLE))
+    }
+
+    /// Whether it lists, counts or removes the keys of a database.
+    pub(crate) const fn concerns_all_keys(&self) -> bool {
+        self.has(Flags::ALL_KEYS | Flags::PATTERNS | Flags::MATCHES)
+            && self.has(Flags::READS | Flags::WRITES)
+    }
+
+    /// Whether it hands something to other clients, which may then read what was written before.
+    pub(crate) fn wakes_others(&self) -> bool {
+        self.has(Flags::SENDS)
+            || (self.has(Flags::GROWS) && matches!(self.group, "list" | "stream"))
     }
 
     /// The keys among these arguments whose content it returns or copies.

@@ -1,5 +1,6 @@
 //! `Context`: what a command works with.
 
+use std::cell::Cell;
 use std::time::Instant;
 
 use crate::adapters::resp::protocol::numbers::{parse_float, parse_integer};
@@ -12,6 +13,7 @@ use crate::ports::Transaction;
 use super::command::{Command, Flags, Run};
 use super::permissions::check_access;
 use super::report::Reporter;
+use super::scope::Scope;
 use super::{databases, general};
 
 pub(crate) type Done = Result<(), CommandError>;
@@ -35,6 +37,10 @@ pub(crate) struct Context<'a> {
     pub(crate) lacked_room: bool,
     /// Whether the keys that the present command looks up count as hits and misses.
     pub(crate) counts_reads: bool,
+    /// What the present command or transaction has to keep within, if that is checked.
+    pub(super) scope: Option<Scope<'a>>,
+    /// Its name, until it is counted for leaving its scope.
+    pub(super) uncounted: Cell<Option<&'static str>>,
 }
 
 impl<'a> Context<'a> {
@@ -57,6 +63,8 @@ impl<'a> Context<'a> {
             scripts_end: None,
             lacked_room: false,
             counts_reads: false,
+            scope: None,
+            uncounted: Cell::new(None),
         }
     }
 
@@ -73,6 +81,9 @@ impl<'a> Context<'a> {
             self.data.begin();
         }
         let result = self.check(command, arguments).and_then(|()| match command.run {
+            Run::Data(run) if call.by_script.is_some() => {
+                self.check_called(command).and_then(|()| run(self, arguments))
+            }
             Run::Data(run) => run(self, arguments),
             Run::Session(call) => general::run_session_call(self, call, arguments),
             Run::Refused(reason) => Err(refused(command.name, reason)),
@@ -111,7 +122,14 @@ impl<'a> Context<'a> {
 
     /// The key with this name in the present database.
     pub(crate) fn key(&self, name: &[u8]) -> Result<Key, CommandError> {
-        databases::key(self.db, name)
+        self.key_in(self.db, name)
+    }
+
+    /// The same in any database. Fails if it is outside of the scope.
+    pub(crate) fn key_in(&self, db: u32, name: &[u8]) -> Result<Key, CommandError> {
+        let key = databases::key(db, name)?;
+        self.check_slot(name, &key)?;
+        Ok(key)
     }
 
     /// Passes the value of a string to `read`, if the key exists.

@@ -4,36 +4,43 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::Shared;
 use crate::adapters::transfer::step::{Header, Outcome, Step};
-use crate::domain::{Access, DATABASES, Key, KeyType, Timestamp};
-use crate::ports::{Program, Transaction};
+use crate::domain::{Access, DATABASES, Key, KeyType, Partition, Timestamp, slot};
+use crate::ports::{Program, Reach, Transaction};
 
 use super::batch::{decode_access, encode_access};
 use super::command::{Command, Flags};
 use super::context::{Context, Done, is};
 use super::events::Class;
+use super::import_parts;
 use super::permissions::KEY_NOT_COVERED;
 use super::restore::{INVALID_STEP, KeyWriter};
 
 /// The first byte for other nodes.
 const FORM: u8 = 3;
 
+/// The same for a request with a [partition](Import::partition), whose number follows.
+const FORM_WITH_PARTITION: u8 = 0x83;
+
 /// The most steps in a request.
-const MAX_STEPS: usize = 100_000;
+pub(super) const MAX_STEPS: usize = 100_000;
 
 /// Of so many imports, a node knows the last request.
 const KNOWN_IMPORTS: usize = 64;
 
+#[derive(Clone)]
 pub(crate) struct Import {
     server: Arc<Shared>,
     access: Access,
     header: Header,
-    steps: Bytes,
+    pub(super) steps: Bytes,
+    /// One of its shard, if it is a part of a request. It may have no keys.
+    pub(super) partition: Option<Partition>,
 }
 
 /// What a home node keeps for imports.
@@ -68,12 +75,20 @@ impl Import {
         while !rest.is_empty() {
             left.next().and(Step::decode(&mut rest))?;
         }
-        Some(Self { server: Arc::clone(server), access, header, steps })
+        Some(Self { server: Arc::clone(server), access, header, steps, partition: None })
     }
 
     pub(crate) fn decode(server: &Arc<Shared>, program: &Bytes) -> Option<Self> {
-        let mut rest = program.strip_prefix(&[FORM])?;
-        Self::new(server, decode_access(&mut rest)?, &program.slice_ref(rest))
+        let mut rest = &program[..];
+        let partition = match rest.try_get_u8().ok()? {
+            FORM => None,
+            FORM_WITH_PARTITION => Some(Partition::new(rest.try_get_u32().ok()?)?),
+            _ => return None,
+        };
+        Some(Self {
+            partition,
+            ..Self::new(server, decode_access(&mut rest)?, &program.slice_ref(rest))?
+        })
     }
 
     fn run_steps(&self, c: &mut Context<'_>, outcome: &mut Outcome) {
@@ -136,8 +151,15 @@ impl Program for Import {
         true
     }
 
+    fn reach(&self) -> Reach {
+        import_parts::reach(self)
+    }
+
     fn encode(&self) -> Bytes {
-        let mut out = vec![FORM];
+        let mut out = vec![self.partition.map_or(FORM, |_| FORM_WITH_PARTITION)];
+        if let Some(partition) = self.partition {
+            out.put_u32(u32::try_from(partition.index()).unwrap_or_default());
+        }
         encode_access(&self.access, &mut out);
         self.header.encode(&mut out);
         out.extend_from_slice(&self.steps);
@@ -169,6 +191,14 @@ fn run_command(c: &mut Context<'_>, a: &[&[u8]], since: Timestamp) -> Result<boo
         .ok_or(CommandError::new("ERR Lally cannot repeat this command"))?;
     let keys =
         command.keys.of(a).into_iter().map(|name| c.key(name)).collect::<Result<Vec<_>, _>>()?;
+    let has_pattern = command.name == "sort"
+        && a.windows(2)
+            .skip(2)
+            .any(|it| (is(it[0], "BY") || is(it[0], "GET")) && it[1].contains(&b'*'));
+    let slots = keys.chunk_by(|a, b| slot(a.as_bytes()) == slot(b.as_bytes()));
+    if c.data.is_partitioned() && (has_pattern || slots.count() > 1) {
+        return Err(import_parts::CROSS_SLOT);
+    }
     let (now, may_have_forgotten) = (c.data.now(), c.data.horizon() >= since);
     let has_expired = |key: &Key| {
         let Some(record) = c.data.record(key) else { return may_have_forgotten };

@@ -206,7 +206,7 @@ pub(crate) fn copy(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         db = database(number.ok_or(CommandError::SYNTAX)?)?;
     }
     let from = c.key(a[1])?;
-    let to = databases::key(db, if moves { a[1] } else { a[2] })?;
+    let to = c.key_in(db, if moves { a[1] } else { a[2] })?;
     if from == to {
         return Err(CommandError::new("ERR source and destination objects are the same"));
     }

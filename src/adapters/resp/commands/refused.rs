@@ -23,7 +23,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ("server", "shutdown", "stop the process with a signal"),
     ("generic", "waitaof", "fsync: always and write_quorum make each write wait for the disks"),
     ("server", "debug pfdebug pfselftest lolwut", "it is for the developers of Redis"),
-    ("connection", "asking", "Redis Cluster is not supported"),
+    ("connection", "asking", "nodes never reply with ASK"),
 ];
 
 pub(crate) static REFUSED_COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {

@@ -58,7 +58,7 @@ pub(crate) struct Reporter {
 /// A command that has begun.
 pub(super) struct Begun {
     /// When it began, if a script has called it.
-    by_script: Option<Instant>,
+    pub(super) by_script: Option<Instant>,
     /// The keys that it may write, and whether each is still as the client has read it.
     writes: Vec<(Key, bool)>,
 }
@@ -80,6 +80,15 @@ impl Report {
     pub(crate) fn has_written(&self, key: &Key, version: Version) -> bool {
         let own = self.writes.get(&key.whole());
         own.is_some_and(|(node, times)| *node == version.node && times.contains(&version.timestamp))
+    }
+
+    /// Adds the keys of a batch that has run later, or in another shard.
+    pub(crate) fn add_keys(&mut self, other: Self) {
+        for (key, seen) in other.reads {
+            self.reads.entry(key).or_insert(seen);
+        }
+        self.writes.extend(other.writes);
+        self.is_incomplete |= other.is_incomplete;
     }
 
     /// Appends the report, and then its length.

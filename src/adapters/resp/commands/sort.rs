@@ -12,6 +12,7 @@ use crate::domain::data::sorted_set::{SortedSet, limited, select};
 use crate::domain::{Collection, KeyType, OpKind, Score};
 
 use super::context::{Context, Done, integer, is};
+use super::databases;
 use super::events::Class;
 use super::lists::push_all;
 use super::permissions::KEY_NOT_COVERED;
@@ -121,7 +122,8 @@ impl Lookups {
             return Err(KEY_NOT_COVERED);
         }
         // Invalid keys and those of other types count as missing.
-        let Ok(key) = c.key(&name) else { return Ok(None) };
+        let Ok(key) = databases::key(c.db, &name) else { return Ok(None) };
+        c.check_slot(&name, &key)?;
         c.data.declare(OpKind::Get, &key)?;
         let value = match arrow {
             None => c.read_string(&key, |_, value| value.map(<[u8]>::to_vec)).unwrap_or_default(),

@@ -15,7 +15,7 @@ const NAMES: &[(&str, &str)] = &[
         "client",
         "caching getname getredir id info kill list no-evict no-touch reply setinfo setname tracking trackinginfo unblock",
     ),
-    ("cluster", ""),
+    ("cluster", "info keyslot myid nodes shards slots"),
     ("command", "count docs getkeys info list"),
     ("config", "get resetstat rewrite set"),
     ("function", "delete dump flush kill list load restore stats"),

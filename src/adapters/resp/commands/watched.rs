@@ -9,8 +9,8 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::adapters::resp::protocol::reply::CommandError;
 use crate::adapters::resp::server::shared::{decode_texts, encode_texts};
-use crate::domain::{Key, OpKind, Timestamp};
-use crate::ports::{Program, Transaction};
+use crate::domain::{Key, OpKind, Partition, Timestamp};
+use crate::ports::{Program, Reach, Transaction};
 
 /// The keys that must not have changed since the client has read them.
 pub(crate) type WatchedKeys = BTreeMap<Key, Watched>;
@@ -84,6 +84,13 @@ impl Program for ReadWatchedKeys {
 
     fn writes(&self) -> bool {
         false
+    }
+
+    fn reach(&self) -> Reach {
+        if self.0.is_empty() {
+            return Reach::NoKeys;
+        }
+        Reach::Keys(self.0.iter().map(|key| Partition::of(key.as_bytes())).collect())
     }
 
     fn encode(&self) -> Bytes {

@@ -3,4 +3,5 @@
 pub(crate) mod glob;
 pub(crate) mod numbers;
 pub(crate) mod parser;
+pub(crate) mod replies;
 pub(crate) mod reply;

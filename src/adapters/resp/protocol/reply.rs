@@ -28,6 +28,11 @@ impl CommandError {
     pub(crate) const OUT_OF_RANGE: Self = Self::new("ERR index out of range");
     pub(crate) const WRONG_TYPE: Self =
         Self::new("WRONGTYPE Operation against a key holding the wrong kind of value");
+    pub(crate) const MOVING: Self =
+        Self::new("TRYAGAIN the keys are moving to other nodes; nothing was changed");
+    pub(crate) const PARTIAL: Self = Self::new(
+        "NOREPLICAS fewer nodes than required answered in time; a write may have taken effect",
+    );
 
     pub(crate) const fn new(text: &'static str) -> Self {
         Self(Cow::Borrowed(text))
@@ -96,9 +101,10 @@ impl From<ClientError> for CommandError {
             )
             .into(),
             ClientError::NotReady(why) => format!("LOADING the node is not ready: {why}").into(),
-            ClientError::NoHomeNode => format!("NOREPLICAS {error}").into(),
+            ClientError::NoHomeNode | ClientError::NoOwner => format!("NOREPLICAS {error}").into(),
             ClientError::DiskFull | ClientError::DurabilityLag => format!("MISCONF {error}").into(),
             ClientError::Overloaded(_) => format!("BUSY {error}; try again later").into(),
+            ClientError::SpansShards => Self::MOVING,
             ClientError::Vetoed { .. } => format!("NOPERM {error}").into(),
             other => format!("ERR {other}").into(),
         }

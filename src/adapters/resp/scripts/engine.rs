@@ -94,6 +94,14 @@ impl Scripts {
         Ok(sha)
     }
 
+    /// Keeps scripts as if they had been run.
+    pub(crate) fn remember(&self, sources: &[impl AsRef<[u8]>]) {
+        for source in sources.iter().map(AsRef::as_ref) {
+            let sha = sha1(source);
+            self.sources.lock().insert(&sha, source, false);
+        }
+    }
+
     pub(crate) fn knows(&self, sha: &str) -> bool {
         self.sources.lock().get(sha).is_some()
     }

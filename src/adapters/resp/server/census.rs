@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::adapters::resp::protocol::glob::Glob;
+use crate::domain::NodeId;
 use crate::ports::ClientApi;
 
 use super::messages::{Kind, Topic, has_unnamed};
@@ -31,7 +32,7 @@ const FEW: usize = 32;
 
 #[derive(Default)]
 pub(crate) struct Census {
-    node: OnceLock<u64>,
+    node: OnceLock<NodeId>,
     others: Mutex<BTreeMap<u64, Table>>,
     /// The number of the last report. Held while one is sent.
     reported: tokio::sync::Mutex<u64>,
@@ -48,6 +49,11 @@ struct Table {
 }
 
 impl Census {
+    /// The id of this node.
+    pub(super) fn node(&self, api: &dyn ClientApi) -> NodeId {
+        *self.node.get_or_init(|| api.cluster().node.member.id)
+    }
+
     fn with_tables<T>(&self, look: impl FnOnce(&BTreeMap<u64, Table>) -> T) -> T {
         let mut others = self.others.lock();
         others.retain(|_, table| table.renewed.elapsed() < 3 * REPORT_EVERY);
@@ -140,7 +146,7 @@ impl Shared {
         if changes.is_empty() && (!renews || all == 0) {
             return;
         }
-        let node = self.census.node.get_or_init(|| api.cluster().node.member.id.as_u64());
+        let node = self.census.node(api).as_u64();
         let mut changes = Some(changes).filter(|_| all > FEW);
         loop {
             *reported += 1;

@@ -51,6 +51,12 @@ fn own_buffer(words: &[Vec<u8>]) -> (Bytes, Vec<Argument>) {
     (words.concat().into(), words.iter().map(place).collect())
 }
 
+fn is_about_channels(parsed: &Parsed, buffer: &[u8]) -> bool {
+    let Parsed::Arguments(arguments) = parsed else { return false };
+    let name = arguments.first().and_then(|place| buffer.get(place.clone()));
+    name.and_then(Command::find).is_some_and(Command::is_about_channels)
+}
+
 /// Serves a client until it or the node closes the connection.
 pub(super) async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -189,7 +195,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Carries commands out in their order. Those on the data that follow each other are carried out together.
     async fn carry_out(&mut self, received: Vec<Parsed>, buffer: &Bytes) -> io::Result<Flow> {
         let mut batch: Option<Batch> = None;
-        for parsed in received {
+        let mut received = received.into_iter().peekable();
+        while let Some(parsed) = received.next() {
             let (arguments, own) = match parsed {
                 Parsed::Arguments(arguments) => (arguments, None),
                 Parsed::Quoted(words) => {
@@ -211,6 +218,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 continue;
             };
             let command = Command::find(name);
+            self.session.follows_subscription = self.session.precedes_subscription;
+            self.session.precedes_subscription = command.is_some_and(Command::is_about_channels)
+                && received.peek().is_some_and(|next| is_about_channels(next, buffer));
             if let Some(command) = command
                 && self.session.services.shared.has_subscribers(Kind::Monitor)
             {

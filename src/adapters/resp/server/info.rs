@@ -4,6 +4,9 @@
 
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use crate::adapters::resp::commands::context::is;
 use crate::adapters::resp::scripts::engine::REDIS_VERSION;
@@ -12,6 +15,9 @@ use crate::ports::NodeStats;
 use super::clients::ClientInfo;
 use super::messages::Kind;
 use super::session::{Services, Session};
+
+/// How long the section `Keyspace` waits for other nodes. Clients send `INFO` when they connect.
+const COUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Section = fn(&Services, &NodeStats, &mut Fields);
 
@@ -26,7 +32,7 @@ const SECTIONS: [(&str, Section); 12] = [
     ("Modules", |_, _, _| {}),
     ("Commandstats", commands),
     ("Errorstats", errors),
-    ("Cluster", |_, _, out| out.add("cluster_enabled", 0)),
+    ("Cluster", |_, _, _| {}),
     ("Keyspace", keyspace),
 ];
 
@@ -53,15 +59,26 @@ impl Fields {
 }
 
 impl Session {
-    pub(super) fn info(&mut self, a: &[&[u8]]) {
+    pub(super) async fn info(&mut self, a: &[&[u8]]) {
         let has = |name: &str| a.iter().skip(1).any(|wanted| is(wanted, name));
-        let (node, mut out) = (self.services.api.stats(), Fields(String::new()));
+        let (mut node, mut out) = (self.services.api.stats(), Fields(String::new()));
         for (name, section) in SECTIONS {
             let is_default = name != "Commandstats" && (a.len() < 2 || has("default"));
             if is_default || has(name) || has("all") || has("everything") {
                 let gap = if out.0.is_empty() { "" } else { "\r\n" };
                 out.0.extend([gap, "# ", name, "\r\n"]);
+                if name == "Keyspace" && self.services.api.layout().is_partitioned() {
+                    match timeout(COUNT_TIMEOUT, self.count_keys()).await {
+                        Ok(Some(counts)) => replace_counts(&mut node, counts),
+                        _ => out.add("lally_only_this_node", 1),
+                    }
+                }
                 section(&self.services, &node, &mut out);
+                match name {
+                    "Server" => out.add("redis_mode", self.mode()),
+                    "Cluster" => out.add("cluster_enabled", u8::from(self.is_cluster_client)),
+                    _ => {}
+                }
             }
         }
         self.reply.verbatim(&out.0);
@@ -71,7 +88,6 @@ impl Session {
 fn server(services: &Services, _: &NodeStats, out: &mut Fields) {
     let uptime = services.since.elapsed().as_secs();
     out.add("redis_version", REDIS_VERSION);
-    out.add("redis_mode", "standalone");
     out.add("lally_version", env!("CARGO_PKG_VERSION"));
     out.add("os", format!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
     out.add("arch_bits", usize::BITS);
@@ -189,6 +205,14 @@ fn errors(services: &Services, _: &NodeStats, out: &mut Fields) {
 fn keyspace(_: &Services, node: &NodeStats, out: &mut Fields) {
     for (db, (keys, expires)) in node.databases.iter().enumerate().filter(|(_, it)| it.0 > 0) {
         out.add(&format!("db{db}"), format!("keys={keys},expires={expires},avg_ttl=0"));
+    }
+}
+
+/// Sets the number of keys in each database. The share of those that expire is taken to be that on this node.
+fn replace_counts(node: &mut NodeStats, counts: Vec<u64>) {
+    for ((keys, expires), count) in node.databases.iter_mut().zip(counts) {
+        *expires = expires.saturating_mul(count).checked_div(*keys).unwrap_or_default();
+        *keys = count;
     }
 }
 

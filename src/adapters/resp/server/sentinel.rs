@@ -1,6 +1,7 @@
 //! `SENTINEL`: each node answers as a Sentinel would, and names the home node as the master.
 //!
-//! Any node takes any command. So a node that does not know the address of the home node names itself.
+//! Any node takes any command. So a node that does not know the address of the home node names itself. So does each node of
+//! a partitioned cluster.
 
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ impl Address {
             .into()
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (node, rest) = bytes.split_first_chunk()?;
         let (port, host) = rest.split_first_chunk()?;
         Some(Self {
@@ -137,6 +138,7 @@ impl Services {
         let home =
             self.api.home().map(|home| home.node).or_else(|| named.as_ref().map(|it| it.node));
         let known = others.iter().chain(&*named).find(|it| Some(it.node) == home);
+        let known = known.filter(|_| !self.api.layout().is_partitioned());
         let new = known.or_else(|| self.shared.address.get())?.clone();
         if let Some(old) = named.replace(new.clone()).filter(|old| *old != new) {
             let name = self.api.cluster().cluster;
@@ -153,6 +155,9 @@ impl Services {
         let mut asked = (None, 0);
         loop {
             sleep(LOOK_EVERY).await;
+            if self.api.layout().is_partitioned() {
+                continue;
+            }
             let named = self.shared.master.lock().as_ref().map(|it| it.node);
             let home = self.api.home().filter(|home| Some(home.node) != named);
             // A home node that is busy answers late, and one without a Redis port never.

@@ -28,6 +28,16 @@ use super::unix_socket::UnixSocket;
 /// The pause after an error of the listener, such as too many open files.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// Where clients connect.
+pub struct Listeners {
+    /// The port for clients of a single server.
+    pub tcp: Option<TcpListener>,
+    /// The port for clients of Redis Cluster. It has to be [advertised](RedisPrograms::advertise_cluster_port).
+    pub cluster: Option<TcpListener>,
+    /// The Unix socket.
+    pub unix: Option<UnixSocket>,
+}
+
 /// Access control and TLS. By default, everything is allowed and TLS is off.
 #[derive(Clone, Default)]
 pub struct RedisSecurity {
@@ -53,16 +63,18 @@ impl RedisSecurity {
 /// # Errors
 /// If the listener does not work.
 pub async fn serve(
-    tcp: Option<TcpListener>,
-    unix: Option<UnixSocket>,
+    listeners: Listeners,
     api: Arc<dyn ClientApi>,
     programs: RedisPrograms,
     options: LiveOptions,
     security: RedisSecurity,
     shutdown: Shutdown,
 ) -> io::Result<()> {
+    let Listeners { tcp, cluster, unix } = listeners;
     let port = tcp.as_ref().map(TcpListener::local_addr).transpose()?.map_or(0, |it| it.port());
     let tcp = tcp.map(tokio::net::TcpListener::from_std).transpose()?;
+    let cluster = cluster.map(tokio::net::TcpListener::from_std).transpose()?;
+    programs.0.cluster_port.api.get_or_init(|| Arc::downgrade(&api));
     let metrics = options.metrics(&shutdown);
     metrics.commands.get_or_init(|| Arc::clone(&programs.0.stats.commands));
     let outgoing = Outgoing::new(options.initial().batch_responses);
@@ -81,9 +93,12 @@ pub async fn serve(
     let accepting = async {
         loop {
             let by_tcp = OptionFuture::from(tcp.as_ref().map(tokio::net::TcpListener::accept));
+            let by_cluster =
+                OptionFuture::from(cluster.as_ref().map(tokio::net::TcpListener::accept));
             let by_unix = OptionFuture::from(unix.as_ref().map(|it| it.listener.accept()));
             let accepted = tokio::select! {
-                Some(accepted) = by_tcp => accepted.map(|(stream, _)| Either::Left(stream)),
+                Some(accepted) = by_tcp => accepted.map(|(stream, _)| Either::Left((stream, false))),
+                Some(accepted) = by_cluster => accepted.map(|(stream, _)| Either::Left((stream, true))),
                 Some(accepted) = by_unix => accepted.map(|(stream, _)| Either::Right(stream)),
                 () = shutdown.refuse.cancelled() => return,
             };
@@ -104,8 +119,9 @@ pub async fn serve(
             );
             connections.spawn(async move {
                 let served = match stream {
-                    Either::Left(stream) => {
-                        serve_client(stream, services, outgoing, tls, shutdown).await
+                    Either::Left((stream, is_cluster_client)) => {
+                        serve_client(stream, is_cluster_client, services, outgoing, tls, shutdown)
+                            .await
                     }
                     Either::Right(stream) => serve_local_client(stream, services, shutdown).await,
                 };
@@ -124,7 +140,7 @@ pub async fn serve(
         () = services.shared.stats.keep_sampling(services.api.as_ref()) => {}
         never = outgoing.watch() => match never {},
     }
-    drop((tcp, unix));
+    drop((tcp, cluster, unix));
     shutdown.close.run_until_cancelled(forwarding).await;
     connections.close();
     timeout(services.options.initial().drain, connections.wait()).await.ok();
@@ -162,6 +178,7 @@ pub async fn serve_stream(
 /// Serves one client.
 async fn serve_client(
     stream: TcpStream,
+    is_cluster_client: bool,
     services: Arc<Services>,
     outgoing: Arc<Outgoing>,
     tls: Option<Arc<ArcSwap<ServerConfig>>>,
@@ -175,7 +192,8 @@ async fn serve_client(
         stream.local_addr()?.to_string(),
         &shutdown.close,
     );
-    let session = Session::new(Arc::clone(&services), info);
+    let mut session = Session::new(Arc::clone(&services), info);
+    session.is_cluster_client = is_cluster_client;
     let socket = Socket::new(stream, outgoing);
     let Some(tls) = tls else { return serve_connection(socket, session).await };
     let handshake = TlsAcceptor::from(tls.load_full()).accept(socket);

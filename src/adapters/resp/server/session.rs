@@ -16,25 +16,25 @@ use crate::adapters::clients::metrics::{ClientCall, Metrics, Outcome};
 use crate::adapters::clients::options::LiveOptions;
 use crate::adapters::clients::reply_budget::UNCOUNTED_BYTES;
 use crate::adapters::clients::slow_log::RequestDetails;
-use crate::adapters::resp::commands::batch::{Batch, Caller, code, outcome_of};
+use crate::adapters::resp::commands::batch::{Batch, Caller, counted_as, outcome_of};
 use crate::adapters::resp::commands::command::{Command, Flags, Run, SessionCall};
 use crate::adapters::resp::commands::context::{check_arity, is, refused};
 use crate::adapters::resp::commands::databases;
 use crate::adapters::resp::commands::permissions::check_access;
-use crate::adapters::resp::commands::report::Report;
+use crate::adapters::resp::commands::report::{Report, Tracks};
 use crate::adapters::resp::commands::subcommands::{push_help, subcommands};
 use crate::adapters::resp::commands::watched::WatchedKeys;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::domain::{Access, Key};
 use crate::ports::{
     ClientApi, ClientError, Invalidation, Program, ProgramAnswer, RequestOptions, Transaction,
-    Verdict,
 };
 
 use super::client_stream;
 use super::clients::ClientInfo;
 use super::messages::{Delivery, Kind, Mailbox};
 use super::shared::Shared;
+use super::split::{Refusals, Split};
 use super::sync::Download;
 use super::tracking::Tracking;
 
@@ -65,6 +65,12 @@ pub(crate) struct Services {
 }
 
 impl Services {
+    /// Counts a request towards `max_in_flight`, until the result is dropped.
+    pub(super) fn take_slot(&self) -> Result<impl Sized, CommandError> {
+        let slots = RequestSlots::new(&self.metrics.in_flight, self.options.max_in_flight());
+        slots.take().map_err(|error| CommandError::from(format!("BUSY {}", error.message)))
+    }
+
     /// Runs a program. Just after the start, it waits until the node is ready: clients retry a connection, but many fail on `LOADING`.
     pub(super) async fn run(
         &self,
@@ -140,9 +146,15 @@ pub(crate) struct Session {
     /// The names to which it has subscribed. No set is empty.
     pub(crate) topics: BTreeMap<Kind, BTreeSet<Bytes>>,
     pub(crate) tracking: Option<Tracking>,
+    /// The [position](super::trackers::Trackers::position) at which its last tracked batch began.
+    pub(super) read_since: u64,
     pub(crate) download: Download,
     /// Whether the reply to `EXEC` is being written. No message may get into it.
     pub(crate) is_in_exec: bool,
+    /// Whether the present command has arrived behind, and before, another one that changes subscriptions. Those share their round
+    /// trips: Celery sends many without waiting for replies, and relies on them at once.
+    pub(crate) follows_subscription: bool,
+    pub(crate) precedes_subscription: bool,
     /// How long the client may stop reading, unless the kernel enforces that.
     pub(crate) write_timeout: Option<Duration>,
     /// The memory that the channels and patterns take.
@@ -154,6 +166,10 @@ pub(crate) struct Session {
     pub(crate) is_waiting: bool,
     /// Whether it reads the data of this node (`READONLY`).
     pub(crate) reads_locally: bool,
+    /// Whether it uses the cluster port.
+    pub(super) is_cluster_client: bool,
+    /// The rest of a batch, if parts of it have run in some shards.
+    pub(super) split: Option<Box<Split>>,
 }
 
 impl Session {
@@ -175,12 +191,17 @@ impl Session {
             watched: WatchedKeys::new(),
             topics: BTreeMap::new(),
             tracking: None,
+            read_since: 0,
             download: Download::default(),
             is_in_exec: false,
+            follows_subscription: false,
+            precedes_subscription: false,
             write_timeout: None,
             subscribed_bytes: 0,
             has_lost_subscriptions: false,
             is_waiting: false,
+            is_cluster_client: false,
+            split: None,
         }
     }
 
@@ -249,29 +270,28 @@ impl Session {
             self.services.shared.trackers.hold(self.info.id);
         }
         let first_reply = self.reply.bytes.len();
-        let result = self.ask(Arc::clone(&batch)).await;
+        let divided = self.prepare(&batch).await;
+        let result = if divided.is_some() {
+            Err(CommandError::MOVING)
+        } else {
+            self.ask(Arc::clone(&batch)).await
+        };
         let details = match &result {
             Ok(ProgramAnswer { wait_times, .. }) => {
                 RequestDetails { wait_times: *wait_times, ..RequestDetails::default() }
             }
             Err(_) => RequestDetails::default(),
         };
-        let is_partial = result.as_ref().is_ok_and(|answer| answer.verdict != Verdict::Success);
-        let outcomes = result.and_then(|answer| {
-            if is_partial {
-                return Err(CommandError::new(
-                    "NOREPLICAS fewer nodes than required answered in time; a write may have taken effect",
-                ));
+        let outcomes = match result {
+            Err(error) if error == CommandError::MOVING => {
+                Ok(Box::pin(self.run_split(&batch, divided.unwrap_or_default())).await)
             }
-            batch.take_replies(answer.reply, &mut self.reply).ok_or(CommandError::new(
-                "BUSY the reply was dropped, because other replies use up max_reply_memory; a write may have taken effect",
-            ))
-        });
+            result => result.and_then(|answer| batch.take_replies(answer, &mut self.reply)),
+        };
         let (mut report, outcomes) = outcomes.unwrap_or_else(|error| {
             (0..replies).for_each(|_| self.reply.error(&error));
             let errors = (0..replies).map(|place| (place, error.0.to_string())).collect();
-            let outcomes =
-                if is_partial { Vec::new() } else { vec![outcome_of(&error); commands.len()] };
+            let outcomes = vec![outcome_of(&error); commands.len()];
             (Report { errors, ..Report::default() }, outcomes)
         });
         if !report.deferred.is_empty() {
@@ -281,15 +301,33 @@ impl Session {
         let later = rest.as_ref().map_or(0, |rest| rest.commands.len());
         let is_aborted = is_transaction && self.reply.is_nothing_from(first_reply);
         let done = if is_aborted { 0 } else { commands.len() - later };
-        let outcome = |place: usize| {
-            let refused = outcomes.get(place).copied().and_then(code).map(Outcome::Refused);
-            refused.unwrap_or(if is_partial { Outcome::Partial } else { Outcome::Success })
-        };
+        let outcome = |place: usize| counted_as(outcomes.get(place).copied().unwrap_or_default());
         self.count(&batch, done, &report, outcome, begun, &details);
         if self.tracking.is_some() {
             Box::pin(self.track(report)).await;
         }
         rest
+    }
+
+    /// Does what a batch needs in a partitioned cluster, or on the cluster port. If it has to be divided, returns its redirects.
+    async fn prepare(&mut self, batch: &Batch) -> Option<Refusals> {
+        if self.split.is_some() {
+            return Some(Refusals::new());
+        }
+        let layout = self.services.api.layout();
+        if layout.is_partitioned() {
+            if batch.caller.tracks != Tracks::default() {
+                self.read_since = self.services.shared.trackers.position();
+            }
+            if batch.is_slow() {
+                Box::pin(self.share_scripts(batch)).await;
+            }
+        } else if !self.is_cluster_client {
+            return None;
+        }
+        let redirects = self.redirects(batch, &layout).await;
+        (!redirects.is_empty() || (layout.is_partitioned() && !batch.has_one_target(&layout)))
+            .then_some(redirects)
     }
 
     /// Runs the commands of a transaction that concern the connection, and inserts their replies. Boxed, since `EXEC` is one, too.
@@ -332,13 +370,14 @@ impl Session {
     }
 
     async fn ask(&self, batch: Arc<Batch>) -> Result<ProgramAnswer, CommandError> {
-        let Services { metrics, options, .. } = &*self.services;
-        let slots = RequestSlots::new(&metrics.in_flight, options.max_in_flight());
-        let _slot =
-            slots.take().map_err(|error| CommandError::from(format!("BUSY {}", error.message)))?;
-        // The home node may wake a client before this node has the entry.
-        let is_local = (self.reads_locally && !self.is_waiting) || !batch.reads();
+        let (_slot, is_local) = (self.services.take_slot()?, self.is_local(&batch));
         Ok(self.services.run(batch, is_local).await?)
+    }
+
+    /// Whether the data of this node is good enough for a batch, if that only reads.
+    pub(super) fn is_local(&self, batch: &Batch) -> bool {
+        // The home node may wake a client before this node has the entry.
+        (self.reads_locally && !self.is_waiting) || !batch.reads()
     }
 
     /// Counts the commands of a batch that are done. Each counts as if it had taken its share of the time.

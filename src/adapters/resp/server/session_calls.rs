@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::adapters::resp::commands::command::SessionCall;
 use crate::adapters::resp::commands::context::{integer, is, positive};
 use crate::adapters::resp::commands::keys::database;
+use crate::adapters::resp::commands::scope::Scope;
 use crate::adapters::resp::commands::watched::{REFUSED, ReadWatchedKeys, Watched};
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
@@ -42,9 +43,7 @@ impl Session {
             SessionCall::Acl => self.acl(a)?,
             SessionCall::Auth => self.auth(a)?,
             SessionCall::Client => self.client_call(a).await?,
-            SessionCall::Cluster => {
-                return Err(CommandError::new("ERR This instance has cluster support disabled"));
-            }
+            SessionCall::Cluster => Box::pin(self.cluster(a)).await?,
             SessionCall::Command => self.command(a)?,
             SessionCall::Config => self.config(a).await?,
             SessionCall::Discard => {
@@ -54,7 +53,7 @@ impl Session {
             }
             SessionCall::Exec => self.exec().await?,
             SessionCall::Hello => self.hello(a)?,
-            SessionCall::Info => self.info(a),
+            SessionCall::Info => Box::pin(self.info(a)).await,
             SessionCall::LastSave => {
                 let unsynced = self.services.api.stats().log.unsynced_for.unwrap_or_default();
                 let now = jiff::Timestamp::now().as_second();
@@ -109,15 +108,8 @@ impl Session {
             SessionCall::Sentinel => self.sentinel(a).await?,
             SessionCall::Sync => self.sync().await?,
             SessionCall::SlowLog => self.slow_log(a)?,
-            SessionCall::Subscribe => {
-                self.await_messages().await;
-                self.subscribe(a)?;
-                self.report_subscriptions().await;
-            }
-            SessionCall::Unsubscribe => {
-                self.await_messages().await;
-                self.unsubscribe(a);
-                self.report_subscriptions().await;
+            SessionCall::Subscribe | SessionCall::Unsubscribe => {
+                self.change_subscriptions(a, call == SessionCall::Subscribe).await?;
             }
             SessionCall::Unwatch => {
                 self.watched.clear();
@@ -218,7 +210,7 @@ impl Session {
         for (name, value) in [
             ("server", "redis"),
             ("version", REDIS_VERSION),
-            ("mode", "standalone"),
+            ("mode", self.mode()),
             ("role", "master"),
         ] {
             self.reply.bulk(name);
@@ -276,6 +268,11 @@ impl Session {
         if self.queued.is_some() {
             self.reply.error(&CommandError::new("ERR WATCH inside MULTI is not allowed"));
             return Ok(());
+        }
+        if self.services.api.layout().is_partitioned()
+            && let Scope::Refused(crossing) = Scope::of_keys(a[1..].to_vec(), false)
+        {
+            return Err(crossing.into());
         }
         let mut keys = a[1..].iter().map(|name| self.key(name)).collect::<Result<Vec<_>, _>>()?;
         keys.retain(|key| !self.watched.contains_key(key));
@@ -336,7 +333,7 @@ async fn count_copies(
         // One more at a time, since a call that times out tells nothing.
         let (before, next) = (*count, wanted.min(*count + 1).try_into().unwrap_or(u32::MAX));
         match api.wait_for_copies(next, options).await {
-            Err(ClientError::NoHomeNode | ClientError::Overloaded(_)) => {}
+            Err(ClientError::NoHomeNode | ClientError::NoOwner | ClientError::Overloaded(_)) => {}
             found => *count = before.max(found? as usize),
         }
         if *count >= wanted || deadline.is_some_and(|deadline| Instant::now() >= deadline) {

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use async_trait::async_trait;
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 
@@ -10,15 +11,22 @@ use crate::adapters::clients::reply_budget::ReplyBudget;
 use crate::adapters::resp::commands::batch;
 use crate::adapters::resp::commands::hyperloglogs::Counts;
 use crate::adapters::resp::commands::import::{Import, Imports};
+use crate::adapters::resp::commands::import_parts;
+use crate::adapters::resp::commands::scope::Crossings;
 use crate::adapters::resp::commands::watched::ReadWatchedKeys;
 use crate::adapters::resp::scripts::engine::{Scripts, sha1};
 use crate::adapters::resp::scripts::library::Catalog;
+use crate::domain::layout::ShardId;
 use crate::domain::{Access, Events, Key, NodeId, Record, Timestamp, split_database};
-use crate::ports::{Invalidation, Program, Programs};
+use crate::ports::{
+    ClientApi, ClientError, CrossSlot, Invalidation, Program, ProgramAnswer, Programs,
+    RequestOptions,
+};
 
 use super::census::{Census, REPORT};
 use super::client_calls::CLIENT;
 use super::clients::Clients;
+use super::cluster_port::{ClusterPort, SLOTS};
 use super::messages::{Delivery, Kind, Message, Subscribers};
 use super::sentinel::{ADDRESS, Address};
 use super::stats::ServerStats;
@@ -46,6 +54,8 @@ pub(crate) struct Shared {
     pub(crate) census: Census,
     pub(crate) clients: Clients,
     pub(crate) counts: Counts,
+    pub(crate) crossings: Crossings,
+    pub(super) cluster_port: ClusterPort,
     pub(crate) scripts: Scripts,
     pub(crate) subscribers: Subscribers,
     pub(crate) reply_budget: ReplyBudget,
@@ -63,6 +73,8 @@ impl Shared {
             census: Census::default(),
             clients: Clients::new(id),
             counts: Counts::default(),
+            crossings: Crossings::default(),
+            cluster_port: ClusterPort::default(),
             scripts: Scripts::default(),
             subscribers: Subscribers::default(),
             reply_budget: options.reply_budget().clone(),
@@ -93,8 +105,14 @@ impl RedisPrograms {
     pub fn advertise(&self, node: NodeId, host: String, port: u16) {
         self.0.address.get_or_init(|| Address { node, host, port });
     }
+
+    /// The same for the cluster port.
+    pub fn advertise_cluster_port(&self, node: NodeId, host: String, port: u16) {
+        self.0.cluster_port.address.get_or_init(|| Address { node, host, port });
+    }
 }
 
+#[async_trait]
 impl Programs for RedisPrograms {
     fn decode(&self, program: &Bytes) -> Option<Arc<dyn Program>> {
         if let Some(import) = Import::decode(&self.0, program) {
@@ -106,8 +124,15 @@ impl Programs for RedisPrograms {
         }
     }
 
-    fn import(&self, steps: &Bytes, access: Access) -> Option<Arc<dyn Program>> {
-        Some(Arc::new(Import::new(&self.0, access, steps)?))
+    async fn import(
+        &self,
+        steps: &Bytes,
+        access: Access,
+        api: &dyn ClientApi,
+        options: &(dyn Fn(ShardId) -> RequestOptions + Sync),
+    ) -> Result<Option<ProgramAnswer>, ClientError> {
+        let Some(import) = Import::new(&self.0, access, steps) else { return Ok(None) };
+        import_parts::run(import, api, options).await.map(Some)
     }
 
     fn libraries(&self, record: &Record, now: Timestamp) -> Vec<Vec<u8>> {
@@ -162,6 +187,11 @@ impl Programs for RedisPrograms {
                 let arguments: Vec<&[u8]> = arguments.iter().map(|it| &**it).collect();
                 self.0.clients.select(&arguments, None).unwrap_or_default().into()
             }
+            [kind] if kind == SLOTS => self.0.cluster_port.answer().unwrap_or_default(),
+            [kind, sources @ ..] if kind == SCRIPT_RUN => {
+                self.0.scripts.remember(sources);
+                Bytes::new()
+            }
             [kind] if kind == ADDRESS => {
                 self.0.address.get().map(Address::encode).unwrap_or_default()
             }
@@ -177,6 +207,10 @@ impl Programs for RedisPrograms {
             }
             _ => Bytes::new(),
         }
+    }
+
+    fn cross_slot(&self) -> Vec<CrossSlot> {
+        self.0.crossings.all()
     }
 
     fn event_message(&self, events: Events, event: &str, key: &Key) -> Bytes {

@@ -43,6 +43,28 @@ fn kind_of(command: &[u8]) -> (Kind, String) {
 }
 
 impl Session {
+    /// `SUBSCRIBE`, `UNSUBSCRIBE` and their relatives.
+    pub(super) async fn change_subscriptions(
+        &mut self,
+        a: &[&[u8]],
+        adds: bool,
+    ) -> Result<(), CommandError> {
+        // Meanwhile, other shards would publish messages that the client expects.
+        let is_urgent = adds && self.services.api.layout().is_partitioned();
+        if !self.follows_subscription && !is_urgent {
+            self.await_messages().await;
+        }
+        if adds {
+            self.subscribe(a)?;
+        } else {
+            self.unsubscribe(a);
+        }
+        if !self.precedes_subscription {
+            self.report_subscriptions().await;
+        }
+        Ok(())
+    }
+
     /// Subscribes to all of these channels or patterns. After an error, it has subscribed to none.
     pub(super) fn subscribe(&mut self, a: &[&[u8]]) -> Result<(), CommandError> {
         let (kind, command) = kind_of(a[0]);

@@ -1,9 +1,10 @@
 //! `Trackers`: which clients of this node cache which keys, and the invalidations for them.
 //!
-//! Every node holds every key. So a node needs no messages to learn of a change: it watches its own store. That covers writes
-//! through other nodes, repairs, expiry and eviction alike, and a failover loses nothing. `tracking.rs` has the commands.
+//! A node needs no messages to learn of a change of a key that it holds: it watches its own store. That covers writes through
+//! other nodes, repairs, expiry and eviction alike, and a failover loses nothing. Changes of other keys come from their home nodes,
+//! before or after the replies. `tracking.rs` has the commands.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,7 +14,7 @@ use tokio::sync::Notify;
 
 use crate::adapters::resp::commands::report::Report;
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::{Key, Version, without_database};
+use crate::domain::{Key, KeyHash, NodeId, Timestamp, Version, without_database};
 use crate::ports::{ClientApi, Invalidation};
 
 use super::clients::ClientInfo;
@@ -29,6 +30,10 @@ const MAX_PREFIXES: usize = 1_024;
 
 /// How many changes are held back for a client with `NOLOOP`. It is told of further ones, even if they are its own.
 const MAX_HELD: usize = 16_384;
+
+/// How many recent changes a node of a partitioned cluster keeps, and how many writes of each client with `NOLOOP`.
+const MAX_RECENT: usize = 65_536;
+const MAX_OWN: usize = 1_024;
 
 /// The memory for invalidations that wait to be sent to other nodes.
 const MAX_OUTGOING_BYTES: usize = 32 << 20;
@@ -64,6 +69,9 @@ struct Table {
     outgoing: Vec<(Arc<ClientInfo>, u64, Bytes)>,
     outgoing_bytes: usize,
     has_outgoing: Arc<Notify>,
+    /// The last changes, up to `position`. That is 0 as long as none are needed.
+    recent: VecDeque<(KeyHash, Option<Version>)>,
+    position: u64,
 }
 
 struct Tracker {
@@ -72,6 +80,10 @@ struct Tracker {
     keys: BTreeSet<Bytes>,
     /// Changes that came while the client was writing. Its report will say which are its own.
     held: Option<Vec<(Key, Version)>>,
+    /// Its last writes, for changes that come after the reply: by key and first timestamp, their node and their end.
+    own: BTreeMap<(KeyHash, Timestamp), (NodeId, Timestamp)>,
+    /// The same, the oldest first.
+    own_order: VecDeque<(KeyHash, Timestamp)>,
 }
 
 impl Default for Trackers {
@@ -108,7 +120,17 @@ impl Trackers {
         }
         let (keys, held) =
             table.clients.remove(&client.id).map(|it| (it.keys, it.held)).unwrap_or_default();
-        table.clients.insert(client.id, Tracker { client: Arc::clone(client), target, keys, held });
+        table.clients.insert(
+            client.id,
+            Tracker {
+                client: Arc::clone(client),
+                target,
+                keys,
+                held,
+                own: BTreeMap::new(),
+                own_order: VecDeque::new(),
+            },
+        );
         self.is_on.store(true, Ordering::SeqCst);
         Ok(())
     }
@@ -136,6 +158,9 @@ impl Trackers {
     /// Tells all clients that it concerns, or `only` this one.
     pub(super) fn invalidate(&self, stale: Invalidation<'_>, only: Option<u64>) {
         let mut table = self.table.lock();
+        if only.is_none() && table.position > 0 {
+            table.keep_recent(stale);
+        }
         if let Invalidation::Keys(changes) = stale {
             return table.invalidate(changes, only);
         }
@@ -145,6 +170,34 @@ impl Trackers {
             keys.into_iter().flatten().for_each(|name| table.forget(id, &name));
             table.send(id, Vec::new());
         }
+    }
+
+    /// A place among the changes, from which they can be [repeated](Self::repeat).
+    pub(super) fn position(&self) -> u64 {
+        let mut table = self.table.lock();
+        table.position = table.position.max(1);
+        table.position
+    }
+
+    /// Tells a client of the changes of these keys since a position. If those are not known, all of them count as changed.
+    pub(super) fn repeat<'a>(&self, id: u64, keys: impl Iterator<Item = &'a Key>, since: u64) {
+        let mut keys: Vec<_> = keys.map(|key| (KeyHash::of(key), key)).collect();
+        keys.sort_unstable();
+        let mut table = self.table.lock();
+        let count = usize::try_from(table.position - since).ok().filter(|_| since > 0);
+        let mut stale = Vec::new();
+        if let Some(first) = count.and_then(|count| table.recent.len().checked_sub(count)) {
+            for (hash, version) in table.recent.range(first..) {
+                let same = keys
+                    .iter()
+                    .skip(keys.partition_point(|it| it.0 < *hash))
+                    .take_while(|it| it.0 == *hash);
+                stale.extend(same.map(|(_, key)| (*key, *version)));
+            }
+        } else {
+            stale.extend(keys.iter().map(|(_, key)| (*key, None)));
+        }
+        table.invalidate(&stale, Some(id));
     }
 
     /// Holds back the writes that concern a client, until they are [released](Self::release).
@@ -158,6 +211,11 @@ impl Trackers {
     pub(super) fn release(&self, id: u64, report: &Report) {
         let mut table = self.table.lock();
         let Some(held) = table.clients.get_mut(&id).and_then(|it| it.held.take()) else { return };
+        if table.position > 0
+            && let Some(tracker) = table.clients.get_mut(&id)
+        {
+            tracker.keep_own(report);
+        }
         let of_others = held.iter().filter(|(key, version)| !report.has_written(key, *version));
         table.invalidate(&of_others.map(|(key, _)| (key, None)).collect::<Vec<_>>(), Some(id));
     }
@@ -205,6 +263,20 @@ impl Trackers {
 }
 
 impl Table {
+    fn keep_recent(&mut self, stale: Invalidation<'_>) {
+        let Invalidation::Keys(changes) = stale else {
+            self.position += 1;
+            return self.recent.clear();
+        };
+        for (key, version) in changes {
+            if self.recent.len() == MAX_RECENT {
+                self.recent.pop_front();
+            }
+            self.recent.push_back((KeyHash::of_bytes(key.as_bytes()), *version));
+            self.position += 1;
+        }
+    }
+
     fn invalidate(&mut self, changes: &[(&Key, Option<Version>)], only: Option<u64>) {
         // As in Redis, a client gets one message for each prefix.
         let mut broadcasts = BTreeMap::<_, BTreeSet<Bytes>>::new();
@@ -212,7 +284,9 @@ impl Table {
             let name = without_database(key.as_bytes());
             let mut is_told = |id: &u64| {
                 only.is_none_or(|only| only == *id)
-                    && self.clients.get_mut(id).is_some_and(|it| !it.try_hold(key, *version))
+                    && self.clients.get_mut(id).is_some_and(|it| {
+                        !it.has_written(key, *version) && !it.try_hold(key, *version)
+                    })
             };
             for (prefix, ids) in self.prefixes.iter().filter(|(it, _)| name.starts_with(it)) {
                 for id in ids.iter().copied().filter(&mut is_told) {
@@ -277,6 +351,29 @@ impl Table {
 }
 
 impl Tracker {
+    fn keep_own(&mut self, report: &Report) {
+        for (key, (node, times)) in &report.writes {
+            let start = (KeyHash::of(key), times.start);
+            self.own.insert(start, (*node, times.end));
+            self.own_order.push_back(start);
+            if self.own_order.len() > MAX_OWN
+                && let Some(oldest) = self.own_order.pop_front()
+            {
+                self.own.remove(&oldest);
+            }
+        }
+    }
+
+    /// Whether a change is one of the writes that were [kept](Self::keep_own).
+    fn has_written(&self, key: &Key, version: Option<Version>) -> bool {
+        let Some(Version { timestamp, node }) = version.filter(|_| !self.own.is_empty()) else {
+            return false;
+        };
+        let hash = KeyHash::of_bytes(key.as_bytes());
+        let last = self.own.range((hash, Timestamp::default())..=(hash, timestamp)).next_back();
+        last.is_some_and(|(_, (writer, end))| *writer == node && timestamp < *end)
+    }
+
     /// Holds a change back if it may be the client's own.
     fn try_hold(&mut self, key: &Key, version: Option<Version>) -> bool {
         let held = self.held.as_mut().filter(|held| held.len() < MAX_HELD);

@@ -3,6 +3,7 @@
 //! A read runs at the home node, but this node tracks its keys. A change can get here before the reply does. So the reply says
 //! what each key was. The connection first registers the keys, and then compares them with this node's store. A change before
 //! that shows in the comparison, and a later one finds the key registered. Either way, the invalidation follows the reply.
+//! For a key that this node does not hold, it looks at the changes that have arrived since the read began.
 
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use bytes::Bytes;
 
 use crate::adapters::resp::commands::context::{Done, integer, is};
 use crate::adapters::resp::commands::report::{Report, Tracks};
+use crate::adapters::resp::commands::watched::WatchedKeys;
 use crate::adapters::resp::protocol::reply::CommandError;
 use crate::ports::Invalidation;
 
@@ -217,7 +219,7 @@ impl Session {
     }
 
     /// Tracks the keys that a batch has read. Its replies must have been written.
-    pub(super) async fn track(&self, report: Report) {
+    pub(super) async fn track(&self, mut report: Report) {
         let (trackers, id) = (&self.services.shared.trackers, self.info.id);
         trackers.release(id, &report);
         if report.is_incomplete {
@@ -228,6 +230,16 @@ impl Session {
         }
         if self.subscriptions(Kind::Broadcast) == 0 {
             trackers.remember(id, report.reads.keys());
+        }
+        let layout = self.services.api.layout();
+        if layout.is_partitioned() {
+            let foreign: WatchedKeys;
+            let me = self.services.shared.census.node(self.services.api.as_ref());
+            (report.reads, foreign) = report
+                .reads
+                .into_iter()
+                .partition(|(key, _)| layout.is_owner(me, layout.shard_of_key(key)));
+            trackers.repeat(id, foreign.keys(), self.read_since);
         }
         let reads = Arc::new(report.reads);
         let compared = Arc::clone(&reads);

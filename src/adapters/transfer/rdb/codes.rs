@@ -55,3 +55,6 @@ pub(super) const END: u8 = 255;
 /// Flags of an entry of a stream.
 pub(super) const DELETED: i64 = 1;
 pub(super) const SAME_FIELDS: i64 = 2;
+
+/// A property of Lally, which Redis skips. It has a byte for each value of the next key: 1 if it is binary although it is UTF-8.
+pub(super) const BINARY_VALUES: &[u8] = b"lally-binary";

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use crate::adapters::transfer::step::Step;
-use crate::domain::{Timestamp, parse_number};
+use crate::domain::{Timestamp, ValueKind, parse_number};
 
 use super::codes;
 use super::input::{Input, Parsed, ReadError};
@@ -36,6 +36,8 @@ pub(crate) struct FileReader {
     pub(crate) selected: u64,
     /// The type and the expiry of a value that is not read yet.
     unread: Option<(u8, Option<Timestamp>)>,
+    /// See [`codes::BINARY_VALUES`].
+    binary_values: Vec<u8>,
 }
 
 /// A payload with the right checksum.
@@ -61,7 +63,7 @@ impl FileReader {
         input.take_checksum();
         let version = file_version(input.take(HEAD_BYTES)?)
             .ok_or_else(|| input.invalid("no head of an RDB file"))?;
-        Ok(Self { version, db: 0, selected: 0, unread: None })
+        Ok(Self { version, db: 0, selected: 0, unread: None, binary_values: Vec::new() })
     }
 
     /// The next key or library. Skips a value that was not read. `None` at the end, if the checksum is right.
@@ -80,13 +82,14 @@ impl FileReader {
                     ));
                 }
                 codes::LIBRARY => return Ok(Some(Item::Library(input.string()?))),
-                codes::PROPERTY => {
-                    if let (b"repl-stream-db", Some(db)) =
-                        (&input.string()?[..], parse_number(&input.string()?))
-                    {
-                        self.selected = db.try_into().unwrap_or(0);
+                codes::PROPERTY => match (&input.string()?[..], input.string()?) {
+                    (codes::BINARY_VALUES, marks) => self.binary_values = marks,
+                    (b"repl-stream-db", db) => {
+                        self.selected =
+                            parse_number(&db).and_then(|it| it.try_into().ok()).unwrap_or(0);
                     }
-                }
+                    _ => {}
+                },
                 codes::FREQUENCY => input.skip(1)?,
                 codes::IDLE_TIME => input.skip_lengths(1)?,
                 codes::DATABASE_SIZES => input.skip_lengths(2)?,
@@ -115,6 +118,16 @@ impl FileReader {
         sink: Sink<'_, E>,
     ) -> Result<Option<String>, E> {
         let Some((code, expires)) = self.unread.take() else { return Ok(None) };
+        let mut marks = std::mem::take(&mut self.binary_values).into_iter();
+        let sink = &mut |mut step: Step<'_>| {
+            if let Step::Value(kind, ..) | Step::Member(_, kind, _) = &mut step
+                && marks.next() == Some(1)
+                && *kind == ValueKind::Text
+            {
+                *kind = ValueKind::Binary;
+            }
+            sink(step)
+        };
         ValueReader { input, sink, elements: 0 }.read(code, self.version, expires)
     }
 

@@ -9,7 +9,10 @@ use std::io::{self, Write};
 use crc::{Digest, Table};
 
 use crate::domain::data::stream::{Consumer, Group, Stream, StreamEntry, StreamId};
-use crate::domain::{Collection, KeyType, Record, Score, Timestamp, split_database};
+use crate::domain::{
+    Collection, KeyType, Record, Score, Timestamp, Value, ValueKind, split_database,
+};
+use crate::ports::Snapshot;
 
 use super::codes;
 use super::packed::Listpack;
@@ -23,30 +26,39 @@ struct Writer<'a> {
     version: u16,
 }
 
-/// Writes a file with these keys, as they are at `now`.
+/// Writes a file. A backup always has the newer version, which also says when a consumer was last active.
 pub(crate) fn write_file(
-    mut records: Vec<Record>,
-    libraries: &[Vec<u8>],
-    now: Timestamp,
+    snapshot: Snapshot,
+    is_backup: bool,
     out: &mut dyn Write,
 ) -> io::Result<()> {
+    let Snapshot { now, mut records, fetched, totals, libraries, turn: _turn } = snapshot;
     let database = |record: &Record| split_database(record.key()).0;
     records.sort_by_key(database);
     let mut sizes = BTreeMap::<u32, usize>::new();
     for record in &records {
         *sizes.entry(database(record)).or_default() += 1;
     }
-    let mut writer = Writer::new(out, &records, now);
+    let mut writer = Writer::new(out, is_backup || totals.has_expiring_fields);
     writer.put(format!("REDIS{:04}", writer.version).as_bytes())?;
-    writer.libraries(libraries)?;
-    for record in records {
+    writer.libraries(&libraries)?;
+    let mut selected = None;
+    for key in records.into_iter().map(|it| Ok((now, it))).chain(fetched) {
+        let (now, record) = key.map_err(io::Error::other)?;
         let (db, name) = split_database(record.key());
-        if let Some(keys) = sizes.remove(&db) {
+        if selected.replace(db) != Some(db) {
             writer.put(&[codes::DATABASE])?;
             writer.length(db.into())?;
+        }
+        if let Some(keys) = sizes.remove(&db) {
             writer.put(&[codes::DATABASE_SIZES])?;
             writer.count(keys)?;
             writer.count(0)?;
+        }
+        if is_backup && let Some(marks) = binary_values(&record, now) {
+            writer.put(&[codes::PROPERTY])?;
+            writer.string(codes::BINARY_VALUES)?;
+            writer.string(&marks)?;
         }
         if let Some(until) = record.expires(now) {
             writer.put(&[codes::EXPIRY_MS])?;
@@ -64,7 +76,7 @@ pub(crate) fn write_payload(
     now: Timestamp,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let mut writer = Writer::new(out, std::slice::from_ref(record), now);
+    let mut writer = Writer::new(out, record.first_field_expiry(now).is_some());
     writer.value(None, record, now)?;
     writer.finish_payload()
 }
@@ -72,21 +84,29 @@ pub(crate) fn write_payload(
 /// What `FUNCTION DUMP` returns.
 pub(crate) fn libraries_payload(libraries: &[Vec<u8>]) -> Vec<u8> {
     let mut out = Vec::new();
-    let mut writer = Writer::new(&mut out, &[], Timestamp::ZERO);
+    let mut writer = Writer::new(&mut out, false);
     // Writing to a vector cannot fail.
     writer.libraries(libraries).and_then(|()| writer.finish_payload()).ok();
     out
 }
 
-/// When the first field expires, in milliseconds.
-fn earliest_field_expiry(record: &Record, now: Timestamp) -> Option<i64> {
-    let fields = record.has_field_lifetimes().then(|| record.collection(KeyType::Map, now))??;
-    fields.elements().filter_map(|field| field.expires()).min().map(Timestamp::as_millis)
+/// The value of [`codes::BINARY_VALUES`] for a key. `None` if it needs none.
+fn binary_values(record: &Record, now: Timestamp) -> Option<Vec<u8>> {
+    let mark = |it: Value| {
+        u8::from(it.kind() == ValueKind::Binary && str::from_utf8(it.as_bytes()).is_ok())
+    };
+    let marks = match record.key_type(now)? {
+        KeyType::Value => vec![mark(record.found(None, now)?.value)],
+        map @ KeyType::Map => {
+            record.collection(map, now)?.in_order(map).map(|it| mark(it.to_value())).collect()
+        }
+        _ => return None,
+    };
+    marks.contains(&1).then_some(marks)
 }
 
 impl<'a> Writer<'a> {
-    fn new(out: &'a mut dyn Write, records: &[Record], now: Timestamp) -> Self {
-        let is_new = records.iter().any(|record| earliest_field_expiry(record, now).is_some());
+    fn new(out: &'a mut dyn Write, is_new: bool) -> Self {
         Self {
             out,
             checksum: codes::CHECKSUM.digest(),
@@ -145,7 +165,7 @@ impl<'a> Writer<'a> {
     /// Writes the type, the name if this is a file, and the value.
     fn value(&mut self, name: Option<&[u8]>, record: &Record, now: Timestamp) -> io::Result<()> {
         let Some(key_type) = record.key_type(now) else { return Ok(()) };
-        let earliest = earliest_field_expiry(record, now);
+        let earliest = record.first_field_expiry(now).map(Timestamp::as_millis);
         self.put(&[match key_type {
             KeyType::Value => codes::STRING,
             KeyType::List => codes::LIST,

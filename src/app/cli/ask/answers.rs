@@ -133,6 +133,8 @@ pub(crate) struct ClusterAnswer {
     pub(crate) digest: String,
     #[serde(default)]
     pub(crate) term: u64,
+    /// Only in a partitioned cluster.
+    pub(crate) copies: Option<u64>,
 }
 
 /// The answer to `/cluster/failover`.

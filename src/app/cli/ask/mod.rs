@@ -9,6 +9,6 @@ mod question;
 mod run;
 
 pub(crate) use answers::{ErrorAnswer, parse_response};
-pub(crate) use output::escape_json_control_chars;
-pub(crate) use question::Question;
-pub(crate) use run::ask;
+pub(crate) use output::{escape_control_chars, escape_json_control_chars, table};
+pub(crate) use question::{AskedNode, Question};
+pub(crate) use run::{ask, send};

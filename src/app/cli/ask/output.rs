@@ -132,9 +132,14 @@ pub(crate) fn cluster(answer: &ClusterAnswer) -> String {
         let lag = lag_ms.map_or_else(unknown, seconds);
         rows.push(row(member, [hints.to_string(), yes(*in_sync).to_owned(), lag, heard, clock]));
     }
-    let mut out = format!(
-        "cluster {cluster}: {keys} keys, {tombstones} tombstones, digest {digest}, term {term}\n"
-    );
+    let mut out = match answer.copies {
+        None => format!(
+            "cluster {cluster}: {keys} keys, {tombstones} tombstones, digest {digest}, term {term}\n"
+        ),
+        Some(copies) => format!(
+            "cluster {cluster}: {copies} copies of each key (see `lally layout`); {keys} keys, {tombstones} tombstones on this node\n"
+        ),
+    };
     out.push_str(&table(&rows));
     out
 }
@@ -159,7 +164,7 @@ fn row(member: &Member, rest: [String; 5]) -> [String; 11] {
 }
 
 /// Formats columns that are as wide as their content.
-fn table<const N: usize>(rows: &[[String; N]]) -> String {
+pub(crate) fn table<const N: usize>(rows: &[[String; N]]) -> String {
     let mut widths = [0; N];
     for row in rows {
         for (width, cell) in widths.iter_mut().zip(row) {
@@ -215,13 +220,14 @@ pub(crate) fn status(
         version.map(|is| format!(", version {}", escape_control_chars(is))).unwrap_or_default();
     let lag = others.iter().filter(|other| !other.in_sync).filter_map(|other| other.lag_ms).max();
     let lag = lag.map(|ms| format!(" (for up to {})", seconds(ms))).unwrap_or_default();
+    let place = if cluster.copies.is_some() { " on this node" } else { "" };
     let stopping = if stop.safe {
         "safe to stop".to_owned()
     } else {
         format!("not safe to stop: {}", escape_control_chars(&stop.reasons.join("; ")))
     };
     format!(
-        "node {} of cluster {} at {addr}{version}: {ready}\n{} keys, {} tombstones; {} other members, {} alive, {behind} \
+        "node {} of cluster {} at {addr}{version}: {ready}\n{} keys, {} tombstones{place}; {} other members, {} alive, {behind} \
          not in sync{lag}\n{stopping}\n",
         escape_control_chars(&cluster.node.id),
         escape_control_chars(&cluster.cluster),

@@ -209,7 +209,8 @@ Examples:
     Nodes(AskedNode),
     /// Shows the members as a node sees them.
     #[command(after_help = format!("\
-Two nodes with the same digest hold the same data.
+Two nodes with the same digest hold the same data. In a partitioned cluster, each node holds other \
+keys, so digests differ: look at IN SYNC.
 
 Examples:
   lally cluster

@@ -300,13 +300,23 @@ impl Asking<'_> {
     }
 
     async fn ask(&self, method: Method, path: &str, body: Bytes) -> Result<Answered, RunError> {
-        http::ask(&self.node, method, path, body).await.map_err(|error| match error {
-            AskError::Unreachable { .. } | AskError::NotPlain { .. } | AskError::NotTls { .. } => {
-                RunError::Unreachable(error.to_string())
-            }
-            AskError::BrokenOff { .. } => RunError::Command(error.to_string()),
-        })
+        send(&self.node, method, path, body).await
     }
+}
+
+/// Sends a request to a node.
+pub(crate) async fn send(
+    node: &Remote,
+    method: Method,
+    path: &str,
+    body: Bytes,
+) -> Result<Answered, RunError> {
+    http::ask(node, method, path, body).await.map_err(|error| match error {
+        AskError::Unreachable { .. } | AskError::NotPlain { .. } | AskError::NotTls { .. } => {
+            RunError::Unreachable(error.to_string())
+        }
+        AskError::BrokenOff { .. } => RunError::Command(error.to_string()),
+    })
 }
 
 /// The body was parsed before, so it is valid JSON.

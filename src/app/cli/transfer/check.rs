@@ -278,7 +278,7 @@ fn settings(server: &Server, info: &Info, config: &Info, mib: u64) -> Vec<String
         ),
         (server.tls.is_some(), "# Redis uses TLS. Set http_tls_cert and http_tls_key.".to_owned()),
         (
-            config.number("databases") > DATABASES.into(),
+            config.number("databases") > u64::from(DATABASES),
             format!("# Redis has {} databases. Lally has {DATABASES}.", config.text("databases")),
         ),
         (

@@ -54,7 +54,7 @@ pub(crate) async fn export(
         .into());
     }
     let broken = || {
-        RunError::Command("the export broke off, and its output is incomplete; run it again".into())
+        RunError::Command("the export broke off, and its output is incomplete; run it again, or see the log of the node".into())
     };
     let (mut session, body) = (
         Session::new(&args.nodes, inputs)?,

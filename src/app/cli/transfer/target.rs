@@ -85,7 +85,8 @@ pub(super) struct Target {
     broken: BTreeSet<Vec<u8>>,
     left_out: HashSet<u64>,
     libraries: BTreeSet<String>,
-    client_writes: Option<(u64, u64)>,
+    /// What the process of each home node has said first.
+    client_writes: BTreeMap<u64, u64>,
     /// Whether Redis clients have written to the cluster since the import began.
     pub(super) is_in_use: bool,
     pub(super) keys: u64,
@@ -155,7 +156,7 @@ impl Target {
             broken: BTreeSet::new(),
             left_out: HashSet::new(),
             libraries: BTreeSet::new(),
-            client_writes: None,
+            client_writes: BTreeMap::new(),
             is_in_use: false,
             keys: 0,
             expired: 0,
@@ -329,13 +330,12 @@ impl Target {
             .runtime
             .block_on(&mut sent.2)
             .map_err(|error| Failure::stop(error.to_string()))??;
-        let Some(Outcome { client_writes: (process, writes), refused, .. }) = &outcome else {
+        let Some(Outcome { client_writes, shard_writes, refused, .. }) = &outcome else {
             return Ok(None);
         };
-        self.is_in_use |= self
-            .client_writes
-            .replace((*process, *writes))
-            .is_some_and(|before| before.0 == *process && before.1 < *writes);
+        for &(process, writes) in shard_writes.iter().chain([client_writes]) {
+            self.is_in_use |= *self.client_writes.entry(process).or_insert(writes) < writes;
+        }
         if refused.iter().any(|(_, error)| error.starts_with("OOM")) {
             return Err(Failure::stop(
                 "the memory of the cluster is full; raise max_memory, and import again",
@@ -412,14 +412,14 @@ impl Target {
     pub(super) fn ensure(&mut self, command: Option<Step<'_>>) -> Done<Option<String>> {
         self.drain()?;
         let mut batch = Batch::default();
-        if let Some(command) = command {
-            command.encode(&mut batch.body);
-        }
+        let has_command = command.map(|it| it.encode(&mut batch.body)).is_some();
         let mut sent = self.start(batch, true);
-        Ok(self
-            .await_outcome(&mut sent)?
-            .and_then(|mut it| it.refused.pop())
-            .map(|(_, error)| error))
+        let mut outcome = self.await_outcome(&mut sent)?.unwrap_or_default();
+        if has_command && !outcome.shard_writes.is_empty() {
+            // Later keys go to other home nodes. This one has to learn that it must drop a late copy of the command.
+            self.ensure(None)?;
+        }
+        Ok(outcome.refused.pop().map(|(_, error)| error))
     }
 
     /// Removes all keys of a database or of all, unless clients have begun to use the cluster.

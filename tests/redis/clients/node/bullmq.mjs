@@ -6,7 +6,9 @@ import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
 import { onError, producerUrl, runRounds, until, workerUrl } from "./rounds.js";
 
 const queueName = `jobs-${randomUUID()}`;
-const at = (url) => ({ connection: { url, retryStrategy: () => 50 } });
+// In a partitioned cluster, a tag such as {bull} puts all keys into one slot.
+const prefix = process.env.TAG || "bull";
+const at = (url) => ({ prefix, connection: { url, retryStrategy: () => 50 } });
 const handlers = {
   double: (job) => 2 * job.data.number,
   later: (job) => Date.now() - job.timestamp,

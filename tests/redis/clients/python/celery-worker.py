@@ -12,6 +12,10 @@ url = os.environ["REDIS_URL"]
 app = Celery(broker=url, backend=url)
 # A queue of its own: another program may use the server.
 app.conf.task_default_queue = os.environ.setdefault("QUEUE", f"celery-{uuid4()}")
+# In a partitioned cluster, a tag such as {celery} puts all keys into one slot.
+if tag := os.environ.get("TAG"):
+    app.conf.broker_transport_options = {"global_keyprefix": tag}
+    app.conf.result_backend_transport_options = {"global_keyprefix": tag}
 
 
 @app.task(name="add")

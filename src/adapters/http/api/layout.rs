@@ -1,0 +1,128 @@
+//! `GET /layout` and `POST /layout`: which nodes hold which partitions.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::Response;
+
+use crate::adapters::clients::errors::ApiError;
+use crate::adapters::http::json::layout::{
+    LayoutAnswer, MoveAnswer, NodeAnswer, ShardAnswer, parse_change,
+};
+use crate::adapters::http::json::render::{self, ResponseBody};
+use crate::domain::layout::{Layout, Move, NodeUse, ShardId};
+use crate::domain::{MemberState, NodeId};
+use crate::ports::{ClientApi, ClusterStatus, LayoutChange, LayoutStatus, NodeLayoutStatus};
+
+use super::http_api::HttpApi;
+
+pub(crate) async fn show(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
+    let status = http_api.api.layout_api().status().await;
+    respond(&answer(&*http_api.api, &status))
+}
+
+pub(crate) async fn change(
+    State(http_api): State<Arc<HttpApi>>,
+    request: Request,
+) -> Response<ResponseBody> {
+    let work = async {
+        let api = &*http_api.api;
+        let (change, is_dry_run) = parse_change(&http_api.whole_body(request).await?.0)?;
+        let converts = matches!(change, LayoutChange::Copies(_)) && !api.layout().is_partitioned();
+        let cross_slot = if converts { Some(api.cross_slot().await) } else { None };
+        let status = api.layout_api().change(change, is_dry_run).await?;
+        Ok::<_, ApiError>(respond(&LayoutAnswer { cross_slot, ..answer(api, &status) }))
+    };
+    work.await.unwrap_or_else(|refusal| render::refusal(&refusal))
+}
+
+fn respond(answer: &LayoutAnswer) -> Response<ResponseBody> {
+    render::document(serde_json::to_vec(answer).unwrap_or_default().into())
+}
+
+fn answer(api: &dyn ClientApi, status: &LayoutStatus) -> LayoutAnswer {
+    let (layout, cluster, counts) = (&status.layout, api.cluster(), api.stats());
+    let nodes: Vec<_> = status.nodes.iter().map(|it| node(it, layout, &cluster)).collect();
+    let everyone = || nodes.iter().map(|it| it.id).collect();
+    let owners = |shard: ShardId| layout.owners(shard).map_or_else(everyone, <[NodeId]>::to_vec);
+    let shards = layout.shards().iter().filter(|(_, it)| !it.partitions.is_empty());
+    let shards = shards.map(|(id, shard)| ShardAnswer {
+        owners: owners(*id),
+        home: api.home_of(*id),
+        partitions: shard.partitions.len(),
+        ranges: shard.partitions.clone(),
+    });
+    let moves = layout.moves().iter().map(|Move { id, partitions, from, to, switched }| {
+        let reason = status.moves.iter().find(|it| it.0 == *id);
+        MoveAnswer {
+            from: owners(*from),
+            to: owners(*to),
+            partitions: partitions.len(),
+            ranges: partitions.clone(),
+            switched: switched.is_some(),
+            waits_for: reason.map_or("the new owners have not reported yet", |it| &it.1).to_owned(),
+        }
+    });
+    let waits_for = waits_for(status, &nodes);
+    LayoutAnswer {
+        status: "success".to_owned(),
+        version: layout.id.version,
+        copies: if layout.is_partitioned() { layout.copies.into() } else { "all".into() },
+        paused: layout.is_paused,
+        leader: status.leader,
+        settled: waits_for.is_none() && layout.moves().is_empty(),
+        to_move: status.to_move,
+        waits_for,
+        partitions_short: counts.partitions_short,
+        partitions_down: counts.partitions_down,
+        shards: shards.collect(),
+        moves: moves.collect(),
+        nodes,
+        cross_slot: None,
+    }
+}
+
+fn node(status: &NodeLayoutStatus, layout: &Layout, cluster: &ClusterStatus) -> NodeAnswer {
+    let (id, report) = (status.id, status.report.as_ref());
+    let others = cluster.members.iter().map(|it| (&it.member, it.state));
+    let member =
+        others.chain([(&cluster.node.member, cluster.node.state)]).find(|it| it.0.id == id);
+    let known = layout.nodes.get(&id);
+    NodeAnswer {
+        id,
+        http_addr: member.map(|it| it.0.http_addr.clone()),
+        grpc_addr: member.map(|it| it.0.grpc_addr.clone()),
+        zone: known.map(|it| &it.zone).or(report.map(|it| &it.zone)).cloned().unwrap_or_default(),
+        state: known.map_or(NodeUse::Active, |it| it.state),
+        up: report.is_some()
+            || member.is_some_and(|it| !matches!(it.1, MemberState::Down | MemberState::Left)),
+        voter: status.is_voter,
+        partitions: layout.held_by(id).len(),
+        planned: status.planned,
+        strays: report.map(|it| it.strays),
+        keys: report.map(|it| it.keys),
+        live_bytes: report.map(|it| it.live_bytes),
+        max_memory: report.map(|it| it.max_memory).filter(|it| *it > 0),
+    }
+}
+
+/// Why the layout is not settled, apart from the moves that are under way.
+fn waits_for(status: &LayoutStatus, nodes: &[NodeAnswer]) -> Option<String> {
+    let layout = &status.layout;
+    if status.waits_for.is_some() || !layout.is_partitioned() || !layout.moves().is_empty() {
+        return status.waits_for.clone();
+    }
+    if status.to_move > 0 {
+        return Some("the leader has yet to begin the next moves".to_owned());
+    }
+    // Removed nodes are stopped next, perhaps several at once.
+    if let Some(node) = nodes.iter().find(|it| it.voter && it.state == NodeUse::Removed) {
+        return Some(format!("node {} hands over its vote", node.id));
+    }
+    nodes.iter().filter(|it| it.up).find_map(|NodeAnswer { id, strays, .. }| match strays {
+        None => Some(format!("node {id} does not answer")),
+        Some(0) if layout.nodes.contains_key(id) => None,
+        Some(0) => Some(format!("node {id} is new, and not in the layout yet")),
+        Some(count) => Some(format!("node {id} hands over and drops {count} former partitions")),
+    })
+}

@@ -1,0 +1,475 @@
+//! `Split`: a batch whose keys are in several shards.
+//!
+//! Each command becomes one *piece* for each of its slots. A round sends the pending pieces to their shards in parallel, by the
+//! layout of that moment. So the commands on a key keep their order, also if it moves. Replies wait until those before them are
+//! complete. `listings.rs` has the commands that concern all shards.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use crate::adapters::clients::reply_budget::UNCOUNTED_BYTES;
+use crate::adapters::resp::commands::batch::{Batch, LATER, MAX_REPLY_BYTES, outcome_of};
+use crate::adapters::resp::commands::command::{Command, Flags};
+use crate::adapters::resp::commands::permissions::check_access;
+use crate::adapters::resp::commands::report::Report;
+use crate::adapters::resp::commands::scope::Scope;
+use crate::adapters::resp::protocol::parser::Argument;
+use crate::adapters::resp::protocol::replies::Replies;
+use crate::adapters::resp::protocol::reply::{CommandError, Reply};
+use crate::adapters::resp::scripts::engine::sha1;
+use crate::domain::layout::{Layout, ShardId};
+use crate::domain::{Partition, slot};
+
+use super::session::Session;
+use super::shared::{SCRIPT_RUN, encode_texts};
+
+/// How often a batch is divided again because the layout has changed.
+pub(super) const MAX_RETRIES: usize = 16;
+
+/// How many new scripts of one batch are sent ahead.
+const MAX_NEW_SCRIPTS: usize = 16;
+
+/// Errors for some commands of a batch, by their places.
+pub(super) type Refusals = BTreeMap<usize, CommandError>;
+
+type Answer = Result<Bytes, CommandError>;
+
+/// The commands that have no complete reply yet.
+#[derive(Default)]
+pub(crate) struct Split {
+    steps: VecDeque<Step>,
+    /// What the pieces have read and written.
+    report: Report,
+    retries: usize,
+}
+
+/// A command.
+struct Step {
+    command: &'static Command,
+    pieces: Vec<Piece>,
+    /// The number of the piece of each key, if there are several.
+    order: Vec<usize>,
+}
+
+struct Piece {
+    target: Target,
+    arguments: Vec<Argument>,
+    answer: Option<Answer>,
+}
+
+/// Where a piece runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Target {
+    Here,
+    AllNodes,
+    Shard(ShardId),
+    Slot(u16),
+}
+
+impl Target {
+    fn of(command: &Command, scope: &Scope<'_>) -> Self {
+        match scope {
+            Scope::Slot(slot, _) => Self::Slot(*slot),
+            Scope::AllNodes => Self::AllNodes,
+            _ if command.has(Flags::READS | Flags::WRITES | Flags::PUBSUB) => {
+                Self::Shard(ShardId::EVERYONE)
+            }
+            _ => Self::Here,
+        }
+    }
+
+    /// The same, with a shard in place of a slot.
+    fn within(self, layout: &Layout) -> Self {
+        let Self::Slot(slot) = self else { return self };
+        Self::Shard(layout.shard_of(Partition::of_slot(slot)))
+    }
+}
+
+impl Batch {
+    /// Whether it can run as one program.
+    pub(super) fn has_one_target(&self, layout: &Layout) -> bool {
+        if self.watched.is_some() {
+            return !matches!(self.transaction_scope(), Scope::Divisible(_));
+        }
+        let mut first = None;
+        self.commands.iter().all(|(command, range)| {
+            let scope = self.scope_of(command, range);
+            let target = Target::of(command, &scope).within(layout);
+            !matches!(scope, Scope::Listing | Scope::Divisible(_))
+                && *first.get_or_insert(target) == target
+        })
+    }
+
+    /// Fails unless the token allows all of a command. Its pieces alone do not show that.
+    pub(super) fn check_access(
+        &self,
+        command: &Command,
+        range: &Range<usize>,
+    ) -> Result<(), CommandError> {
+        check_access(&self.caller.access, command, &self.arguments_of(range).collect::<Vec<_>>())
+    }
+}
+
+impl Split {
+    /// Takes the first commands of a batch, up to one that has to run alone.
+    fn new(batch: &Batch, mut refusals: Refusals, layout: &Layout) -> Self {
+        let mut split = Self::default();
+        for (place, (command, range)) in batch.commands.iter().enumerate() {
+            let scope = batch.scope_of(command, range);
+            if scope == Scope::Listing || (command.has(Flags::BLOCKS) && batch.commands.len() > 1) {
+                break;
+            }
+            let arguments = batch.arguments.get(range.clone()).unwrap_or_default();
+            let whole = |refusal: Option<CommandError>| {
+                let target = Target::of(command, &scope);
+                let piece =
+                    Piece { target, arguments: arguments.to_vec(), answer: refusal.map(Err) };
+                Step { command, pieces: vec![piece], order: Vec::new() }
+            };
+            split.steps.push_back(match &scope {
+                Scope::Divisible(keys) if layout.is_partitioned() => {
+                    match batch.check_access(command, range) {
+                        Ok(()) => Step::divided(command, arguments, keys),
+                        Err(error) => whole(Some(error)),
+                    }
+                }
+                _ => whole(refusals.remove(&place)),
+            });
+            if scope == Scope::AllNodes {
+                break;
+            }
+        }
+        split
+    }
+
+    /// The pieces that can run now, in groups that run together.
+    fn next_round(&mut self, layout: &Layout) -> Vec<Vec<(&'static Command, &mut Piece)>> {
+        let answers =
+            self.steps.iter().flat_map(|it| &it.pieces).filter_map(|it| it.answer.as_ref());
+        // Then only those shards go on that the first command waits for.
+        let is_full = answers.flatten().map(Bytes::len).sum::<usize>() > MAX_REPLY_BYTES;
+        let (mut groups, mut written) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+        'steps: for (place, Step { command, pieces, .. }) in self.steps.iter_mut().enumerate() {
+            for piece in pieces.iter_mut().filter(|it| it.answer.is_none()) {
+                let target = piece.target.within(layout);
+                if (target == Target::AllNodes && place > 0)
+                    || (command.wakes_others() && written.iter().any(|it| *it != target))
+                {
+                    break 'steps;
+                }
+                written.extend(command.has(Flags::WRITES).then_some(target));
+                if !is_full || place == 0 || groups.contains_key(&target) {
+                    groups.entry(target).or_default().push((*command, piece));
+                }
+            }
+        }
+        groups.into_values().collect()
+    }
+
+    /// Takes the first command out, if all its pieces have run.
+    fn take_complete(&mut self) -> Option<Step> {
+        self.steps.front().filter(|step| step.pieces.iter().all(|it| it.answer.is_some()))?;
+        self.steps.pop_front()
+    }
+}
+
+impl Step {
+    /// For a command whose arguments are keys, or pairs of a key and a value.
+    fn divided(command: &'static Command, arguments: &[Argument], keys: &[&[u8]]) -> Self {
+        let (name, rest) = arguments.split_at(1);
+        let (mut pieces, mut numbers, mut order) = (Vec::new(), BTreeMap::new(), Vec::new());
+        for (slot, own) in keys.iter().map(|key| slot(key)).zip(rest.chunks(command.keys.step)) {
+            let number = *numbers.entry(slot).or_insert(pieces.len());
+            order.push(number);
+            if let Some(Piece { arguments, .. }) = pieces.get_mut(number) {
+                arguments.extend_from_slice(own);
+            } else {
+                pieces.push(Piece {
+                    target: Target::Slot(slot),
+                    arguments: [name, own].concat(),
+                    answer: None,
+                });
+            }
+        }
+        Self { command, pieces, order }
+    }
+
+    /// Joins the replies of its pieces. After an error, nothing is written.
+    fn write_reply(self, out: &mut Reply) -> Result<(), CommandError> {
+        let has_written = self.command.has(Flags::WRITES)
+            && self.pieces.iter().any(|it| matches!(it.answer, Some(Ok(_))));
+        let mut replies =
+            match self.pieces.into_iter().filter_map(|it| it.answer).collect::<Result<Vec<_>, _>>()
+            {
+                Err(error) if has_written => {
+                    return Err(format!(
+                        "{}; the command has taken effect in other slots",
+                        error.0
+                    )
+                    .into());
+                }
+                replies => replies?,
+            };
+        if replies.len() == 1 || self.command.name == "mset" {
+            out.append(replies.pop().unwrap_or_default());
+        } else if self.command.name == "mget" {
+            let mut values: Vec<_> = replies.into_iter().map(Replies::inside).collect();
+            out.array(self.order.len());
+            for number in self.order {
+                out.append(values.get_mut(number).and_then(Replies::next).unwrap_or_default());
+            }
+        } else {
+            out.integer(replies.iter().map(|it| Replies::number(it)).sum());
+        }
+        Ok(())
+    }
+}
+
+impl Session {
+    /// Runs some or all commands of a batch at their shards, and writes their replies. Returns what [`Batch::take_replies`] does.
+    /// If commands are left, the next call must be for those.
+    pub(super) async fn run_split(
+        &mut self,
+        batch: &Batch,
+        refusals: Refusals,
+    ) -> (Report, Vec<u8>) {
+        let (mut report, mut outcomes) = (Report::default(), Vec::new());
+        let alone = match batch
+            .commands
+            .first()
+            .map(|(it, range)| (*it, range, batch.scope_of(it, range)))
+        {
+            Some((command, range, Scope::Listing)) => Some(self.list(batch, command, range).await),
+            Some((command, range, Scope::Divisible(keys)))
+                if command.has(Flags::BLOCKS) && batch.commands.len() == 1 =>
+            {
+                Some(self.pop_first(batch, command, range, &keys, &mut report).await)
+            }
+            _ => {
+                self.run_steps(batch, refusals, &mut report, &mut outcomes).await;
+                None
+            }
+        };
+        if let Some(result) = alone {
+            self.note_result(result, &mut report, &mut outcomes);
+        }
+        outcomes.resize(batch.commands.len(), LATER);
+        (report, outcomes)
+    }
+
+    async fn run_steps(
+        &mut self,
+        batch: &Batch,
+        refusals: Refusals,
+        report: &mut Report,
+        outcomes: &mut Vec<u8>,
+    ) {
+        let new = || Box::new(Split::new(batch, refusals, &self.services.api.layout()));
+        let mut split = self.split.take().unwrap_or_else(new);
+        if batch.watched.is_some() {
+            self.reply.array(batch.commands.len());
+        }
+        while !split.steps.is_empty() {
+            if batch.watched.is_none() && !outcomes.is_empty() && self.reply.len() > UNCOUNTED_BYTES
+            {
+                // The client has to take these replies first.
+                self.split = Some(split);
+                return;
+            }
+            self.run_round(batch, &mut split).await;
+            while let Some(step) = split.take_complete() {
+                let result = step.write_reply(&mut self.reply);
+                self.note_result(result, report, outcomes);
+            }
+        }
+        report.add_keys(split.report);
+    }
+
+    /// Ends a command, and writes its error if it has one.
+    fn note_result(
+        &mut self,
+        result: Result<(), CommandError>,
+        report: &mut Report,
+        outcomes: &mut Vec<u8>,
+    ) {
+        outcomes.push(result.as_ref().err().map_or(0, outcome_of));
+        if let Err(error) = result {
+            self.reply.error(&error);
+            report.errors.insert(outcomes.len() - 1, error.0.into());
+        }
+    }
+
+    async fn run_round(&self, batch: &Batch, split: &mut Split) {
+        let (may_retry, mut has_moved, mut reports) =
+            (split.retries < MAX_RETRIES, false, Report::default());
+        let (groups, mut parts) = (split.next_round(&self.services.api.layout()), Vec::new());
+        for group in &groups {
+            let mut part = batch.without_commands();
+            for (command, piece) in group {
+                part.push(command, piece.arguments.clone());
+            }
+            parts.push(part);
+        }
+        for (group, result) in groups.into_iter().zip(self.run_parts(parts).await) {
+            let pieces = group.into_iter().map(|(_, piece)| piece);
+            match result {
+                Ok((replies, report)) => {
+                    reports.add_keys(report);
+                    pieces
+                        .zip(replies)
+                        .for_each(|(piece, reply)| piece.answer = Some(Replies::check(reply)));
+                }
+                Err(error) if error == CommandError::MOVING && may_retry => has_moved = true,
+                Err(error) => pieces.for_each(|piece| piece.answer = Some(Err(error.clone()))),
+            }
+        }
+        split.retries += usize::from(has_moved);
+        split.report.add_keys(reports);
+    }
+
+    /// Runs batches in parallel, as one request. Each has at least one reply, unless it has failed.
+    pub(super) async fn run_parts(
+        &self,
+        parts: Vec<Batch>,
+    ) -> Vec<Result<(Replies, Report), CommandError>> {
+        match self.services.take_slot() {
+            Ok(_slot) => join_all(parts.into_iter().map(|part| self.run_part(part))).await,
+            Err(error) => parts.iter().map(|_| Err(error.clone())).collect(),
+        }
+    }
+
+    async fn run_part(&self, part: Batch) -> Result<(Replies, Report), CommandError> {
+        let (is_local, part) = (self.is_local(&part), Arc::new(part));
+        let answer = self.services.run(Arc::<Batch>::clone(&part), is_local).await?;
+        let mut out = Reply::new(&self.services.shared.reply_budget, self.reply.is_resp3);
+        let (report, _) = part.take_replies(answer, &mut out)?;
+        let (bytes, reservation) = out.into_parts();
+        let bytes = reservation.attach(bytes.into());
+        let replies = if part.watched.is_some() {
+            Replies::inside(Replies::check(bytes)?)
+        } else {
+            Replies(bytes)
+        };
+        if replies.0.is_empty() {
+            return Err(CommandError::new("ERR the home node has sent no reply"));
+        }
+        Ok((replies, report))
+    }
+
+    /// Tries a blocking pop on one slot after the other, in the order of its keys.
+    async fn pop_first(
+        &mut self,
+        batch: &Batch,
+        command: &'static Command,
+        range: &Range<usize>,
+        keys: &[&[u8]],
+        report: &mut Report,
+    ) -> Result<(), CommandError> {
+        batch.check_access(command, range)?;
+        let (all, begun) = (batch.arguments_of(range).collect::<Vec<_>>(), self.reply.bytes.len());
+        let (before, rest) = all.split_at(command.keys.counted_at + 1);
+        for some in keys.chunk_by(|a, b| slot(a) == slot(b)).collect::<Vec<_>>() {
+            let count = some.len().to_string();
+            let mut arguments = [before, some, rest.get(keys.len()..).unwrap_or_default()].concat();
+            if let Some(given) =
+                arguments.get_mut(command.keys.counted_at).filter(|_| before.len() > 1)
+            {
+                *given = count.as_bytes();
+            }
+            self.reply.truncate(begun);
+            for result in self.run_parts(vec![self.batch_of(&[(command, &arguments)])]).await {
+                let (Replies(reply), own) = result?;
+                report.add_keys(own);
+                self.reply.append(Replies::check(reply)?);
+            }
+            if !self.reply.is_nothing_from(begun) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives new scripts to all nodes before they run. An `EVALSHA` for another shard may follow at once.
+    pub(super) async fn share_scripts(&self, batch: &Batch) {
+        let (scripts, mut texts) = (&self.services.shared.scripts, vec![SCRIPT_RUN]);
+        for (command, range) in &batch.commands {
+            if matches!(command.name, "eval" | "eval_ro")
+                && texts.len() <= MAX_NEW_SCRIPTS
+                && let Some(source) = batch.arguments_of(range).nth(1)
+                && !texts.contains(&source)
+                && !scripts.knows(&sha1(source))
+                && batch.check_access(command, range).is_ok()
+            {
+                texts.push(source);
+            }
+        }
+        if let [_, sources @ ..] = texts.as_slice()
+            && !sources.is_empty()
+        {
+            self.services.api.ask_all(encode_texts(&texts)).await;
+            scripts.remember(sources);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::adapters::resp::commands::batch::Caller;
+    use crate::adapters::resp::commands::report::Tracks;
+    use crate::domain::{Access, NodeId};
+
+    /// The commands that run in each round. Each of the keys `a` and `b` has a shard of its own.
+    fn rounds(commands: &'static str) -> Vec<String> {
+        let mut layout = Layout::default();
+        layout.copies = 1;
+        for (node, key) in (1..).zip([b"a", b"b"]) {
+            let id =
+                layout.begin_move([Partition::of(key)].into_iter().collect(), &[NodeId::new(node)]);
+            layout.switch_move(id.unwrap());
+        }
+        let caller = Caller {
+            db: 0,
+            is_resp3: false,
+            is_waiting: false,
+            tracks: Tracks::default(),
+            access: Access::EVERYTHING,
+        };
+        let (mut batch, mut end) = (Batch::new(Arc::default(), caller, commands.into()), 0);
+        for command in commands.split(',') {
+            let places = command.split(' ').map(|word| {
+                end += word.len() + 1;
+                end - word.len() - 1..end - 1
+            });
+            let places: Vec<_> = places.collect();
+            batch.push(Command::find(&commands.as_bytes()[places[0].clone()]).unwrap(), places);
+        }
+        let (mut split, mut rounds) = (Split::new(&batch, Refusals::new(), &layout), Vec::new());
+        while !split.steps.is_empty() {
+            let mut names = Vec::new();
+            for (command, piece) in split.next_round(&layout).into_iter().flatten() {
+                piece.answer = Some(Ok(Bytes::new()));
+                names.push(command.name);
+            }
+            names.sort_unstable();
+            rounds.push(names.join(" "));
+            while split.take_complete().is_some() {}
+        }
+        rounds
+    }
+
+    #[test]
+    fn a_command_that_wakes_others_waits_for_earlier_writes_in_other_shards() {
+        assert_eq!(rounds("set a 1,incr b,del a b {a}x,ping"), ["del del incr ping set"]);
+        assert_eq!(rounds("get b,set a 1,lpush {a}q x"), ["get lpush set"]);
+        assert_eq!(
+            rounds("set a 1,lpush b x,get a,xadd a * f v,publish c m"),
+            ["set", "get lpush", "xadd", "publish"]
+        );
+        assert_eq!(rounds("get a,flushall,get b"), ["get", "flushall"]);
+    }
+}

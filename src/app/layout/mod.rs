@@ -1,0 +1,8 @@
+//! Fewer copies than nodes: the shards of this node, and how partitions move between shards.
+
+pub(crate) mod controller;
+mod horizon;
+mod moves;
+mod services;
+pub(crate) mod shards;
+mod voting;

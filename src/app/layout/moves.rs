@@ -1,0 +1,394 @@
+//! What a node does in a move: as a new owner it copies and catches up, and as a former one it hands over and drops.
+//!
+//! All of it is anti-entropy over some partitions, so each step can be repeated after a break. [`Handover`] has the rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::shards::Shards;
+use crate::app::Keyspace;
+use crate::app::repair::exchange::Direction;
+use crate::domain::layout::{
+    Handover, LayoutId, Move, MoveId, MoveProgress, NodeReport, PartitionSet, Sealed, ShardId,
+};
+use crate::domain::{BucketSet, Key, NodeId, Placement, Pressure, Timestamp};
+use crate::ports::{Peer, Service};
+
+/// How often copies are brought up to date until their switch, and how often a node looks for strays.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a node waits before it tries to catch up again.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// How many partitions are handed over at a time, and how many entries are dropped at a time.
+const STRAY_PARTITIONS: usize = 512;
+const DROPPED_ENTRIES: usize = 512;
+
+#[derive(Default)]
+pub(super) struct Moves {
+    /// For each move to this node: in which of its generations it has copied the data, and when it first had all.
+    copied: Mutex<BTreeMap<MoveId, (u64, Instant)>>,
+    /// What each waits for.
+    waits: Mutex<BTreeMap<MoveId, String>>,
+    /// Those for which a task catches up.
+    begun: Mutex<BTreeSet<MoveId>>,
+    wake: Notify,
+}
+
+/// What an old owner is asked to do (see [`Handover`]).
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Step {
+    Drain(ShardId),
+    /// With the version of the switch.
+    Seal(ShardId, u64),
+}
+
+/// What a node says once it has the layout of the one that asks.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Aligned {
+    layout: LayoutId,
+    /// Its generation, if it has joined.
+    joined: Option<u64>,
+    horizon: Timestamp,
+    /// The latest timestamp that it has issued or seen.
+    last: Timestamp,
+    role: Sealed,
+}
+
+impl Shards {
+    /// Gives both nodes the later one of their layouts, and has the other one take a step. Cancel safe.
+    pub(crate) async fn align(
+        self: &Arc<Self>,
+        node: NodeId,
+        step: Option<Step>,
+    ) -> Option<Aligned> {
+        let question = (self.layout().id, step);
+        let theirs: Aligned = self
+            .call::<_, Option<_>>(node, Service::Align, &question, self.root.role.timeout)
+            .await??;
+        // A clock that is too far ahead is not followed. Its entries are refused anyway.
+        self.root.replica.hlc.observe(theirs.last).ok();
+        self.catch_up_layout(node, theirs.layout.version).await.then_some(theirs)
+    }
+
+    /// The same with all members. Afterwards the clock of this node is past theirs.
+    pub(crate) async fn align_all(self: &Arc<Self>) {
+        join_all(self.reachable().into_iter().map(|id| self.align(id, None))).await;
+    }
+
+    pub(super) async fn answer_align(
+        self: Arc<Self>,
+        from: NodeId,
+        question: (LayoutId, Option<Step>),
+    ) -> Option<Aligned> {
+        let ((layout, step), root, mut role) = (question, &self.root, Sealed::default());
+        if !self.catch_up_layout(from, layout.version).await
+            || ![0, self.layout().id.origin].contains(&layout.origin)
+        {
+            return None;
+        }
+        if let Some(Step::Drain(shard) | Step::Seal(shard, _)) = step {
+            let path = self.path(shard)?;
+            if let Some(Step::Seal(_, version)) = step {
+                self.seal(shard, version);
+            } else {
+                timeout(root.role.timeout, path.state.running.settled()).await.ok()?;
+            }
+            timeout(root.role.timeout, root.replica.settled()).await.ok()?;
+            let view = path.role.view();
+            role = Sealed { term: view.term, is_home: view.is_me && view.is_ready };
+        }
+        let (horizon, last) = (root.replica.horizon(), root.replica.hlc.last());
+        Some(Aligned { layout: self.layout().id, joined: self.joined(), horizon, last, role })
+    }
+
+    /// The generation of this node, if it has joined.
+    fn joined(&self) -> Option<u64> {
+        let view = self.root.members.view();
+        view.has_joined().then_some(view.me().generation)
+    }
+
+    /// The moves in which this node is a new owner.
+    fn incoming(&self) -> Vec<Move> {
+        let layout = self.layout();
+        layout
+            .moves()
+            .iter()
+            .filter(|it| layout.is_owner(self.root.mail.me, it.to))
+            .cloned()
+            .collect()
+    }
+
+    /// The partitions in which this node has data that it should not have.
+    pub(super) fn strays(&self) -> PartitionSet {
+        self.root.replica.store().used(&self.layout().foreign_to(self.root.mail.me))
+    }
+
+    fn has_copy(&self, it: &Move) -> bool {
+        self.layout().is_owner(self.root.mail.me, it.from)
+            || self.moves.copied.lock().get(&it.id).is_some_and(|at| Some(at.0) == self.joined())
+    }
+
+    /// Whether a power cut could take a copy. After the switch, the fence would keep its old entries from coming again.
+    fn is_unsynced(&self, it: &Move) -> bool {
+        let age = self.moves.copied.lock().get(&it.id).map(|(_, at)| at.elapsed());
+        age.is_some() && self.root.replica.log.stats().unsynced_for >= age
+    }
+
+    pub(crate) fn report(&self) -> NodeReport {
+        let (ownership, memory) = (self.root.members.ownership(), self.root.memory.own());
+        let progress = |it: &Move| {
+            let waiting = |text: &str| MoveProgress::Waiting(text.to_owned());
+            if self.joined().is_none() {
+                waiting("joins the cluster")
+            } else if ownership.caught_up().contains(&it.id) {
+                MoveProgress::CaughtUp
+            } else if it.switched.is_some() || !self.has_copy(it) {
+                waiting(
+                    self.moves.waits.lock().get(&it.id).map_or("copies the data", String::as_str),
+                )
+            } else if self.is_unsynced(it) {
+                waiting("syncs its copy to the disk")
+            } else if self.path(it.to).is_some_and(|path| path.role.view().is_ready) {
+                MoveProgress::Copied
+            } else {
+                waiting("hears no home node among the new owners")
+            }
+        };
+        NodeReport {
+            version: ownership.layout().id.version,
+            zone: self.settings.zone.clone(),
+            max_memory: self.root.live.limits().max_memory.as_bytes().unwrap_or_default(),
+            live_bytes: memory.live,
+            keys: self.root.replica.store().stats().keys,
+            needs_horizon: memory.pressure() >= Pressure::Short,
+            strays: self.strays().len(),
+            moves: self.incoming().iter().map(|it| (it.id, progress(it))).collect(),
+        }
+    }
+
+    /// Copies and drops partitions, for as long as the node runs. One task does both, since a partition may come back.
+    pub(super) async fn run_moves(self: Arc<Self>) {
+        loop {
+            if self.root.members.is_partitioned() {
+                timeout(INTERVAL, self.moves.wake.notified()).await.ok();
+            } else {
+                self.moves.wake.notified().await;
+            }
+            let (layout, mut incoming) = (self.layout(), self.incoming());
+            if let Some(generation) =
+                self.joined().filter(|_| self.root.members.may_have_old_strays())
+            {
+                let others = PartitionSet::all().difference(&layout.held_by(self.root.mail.me));
+                if self.root.replica.store().used(&others).is_empty() {
+                    self.root.members.note_no_strays(generation);
+                }
+            }
+            incoming
+                .retain(|it| it.switched.is_none() && !layout.is_owner(self.root.mail.me, it.from));
+            for it in incoming {
+                if self.layout().moves().contains(&it)
+                    && let Err(why) = self.copy(&it, self.settings.transfer_rate).await
+                {
+                    self.moves.waits.lock().insert(it.id, why);
+                }
+            }
+            let (strays, layout) = (self.strays(), self.layout());
+            for (id, shard) in layout.shards().iter().filter(|_| self.joined().is_some()) {
+                let some: PartitionSet =
+                    strays.intersection(&shard.partitions).iter().take(STRAY_PARTITIONS).collect();
+                if !some.is_empty() {
+                    match self.drop_strays(*id, &some).await {
+                        Ok(()) if self.strays().len() < strays.len() => {
+                            self.moves.wake.notify_one();
+                        }
+                        Ok(()) => {}
+                        Err(why) => tracing::debug!(why, partitions = %some, "strays kept"),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Copies the partitions of a move from one old owner. After an error, says what it waits for.
+    async fn copy(self: &Arc<Self>, it: &Move, rate: u64) -> Result<(), String> {
+        let generation = self.joined().ok_or("joins the cluster")?;
+        let horizon = self.root.replica.horizon();
+        let mut result = Err("reaches none of the old owners".to_owned());
+        // The home node has the most to do.
+        for source in self.sources(it.from).into_iter().rev() {
+            let Some(theirs) = self.align(source, None).await else { continue };
+            // One that is behind may hold keys whose tombstones are gone.
+            if theirs.horizon >= self.root.replica.horizon() {
+                self.moves.waits.lock().insert(it.id, format!("copies the data from {source}"));
+                result =
+                    self.transfer(source, &theirs, &it.partitions, Direction::Move(rate)).await;
+            }
+            if result.is_ok() {
+                break;
+            }
+        }
+        if !self.old_owners(it).is_complete() {
+            result?;
+        }
+        if self.root.replica.horizon() > horizon {
+            // It was proposed before the move began. The copy has passed the fence.
+            self.root.replica.drop_tombstones().await;
+        }
+        if !self.has_copy(it) {
+            self.moves.copied.lock().insert(it.id, (generation, Instant::now()));
+        }
+        Ok(())
+    }
+
+    /// Compares some partitions with a node that has joined, and has not lost its data before the end.
+    async fn transfer(
+        self: &Arc<Self>,
+        node: NodeId,
+        theirs: &Aligned,
+        partitions: &PartitionSet,
+        direction: Direction,
+    ) -> Result<(), String> {
+        let peer =
+            self.root.members.view().get(node).filter(|_| theirs.joined.is_some()).map(Peer::from);
+        let peer = peer.ok_or_else(|| format!("waits until {node} has joined"))?;
+        let (buckets, horizon) =
+            (BucketSet::of(partitions), (direction != Direction::Fetch).then_some(theirs.horizon));
+        let result =
+            self.root.anti_entropy.transfer(&peer, Some(&buckets), horizon, direction).await;
+        result.map_err(|error| format!("cannot compare its data with {node}: {error}"))?;
+        let is_same =
+            self.align(node, None).await.is_some_and(|after| after.joined == theirs.joined);
+        is_same.then_some(()).ok_or_else(|| format!("has lost contact with {node}"))
+    }
+
+    fn old_owners(&self, it: &Move) -> Handover {
+        let (layout, view) = (self.layout(), self.root.members.view());
+        let owners = layout.owners(it.from);
+        let lost = owners.into_iter().flatten().filter(|id| layout.is_lost(**id)).count();
+        Handover { owners: Placement::among(&view, owners).size(), lost, fetched: BTreeMap::new() }
+    }
+
+    /// Acts on a new layout: begins to catch up with each move that is switched.
+    pub(super) fn begin_handovers(self: &Arc<Self>) {
+        let incoming = self.incoming();
+        let is_open = |id: &MoveId| incoming.iter().any(|it| it.id == *id);
+        self.moves.copied.lock().retain(|id, _| is_open(id));
+        self.moves.waits.lock().retain(|id, _| is_open(id));
+        self.moves.begun.lock().retain(is_open);
+        self.moves.wake.notify_one();
+        for it in incoming {
+            let Some(version) = it.switched.filter(|_| self.moves.begun.lock().insert(it.id))
+            else {
+                continue;
+            };
+            let this = Arc::clone(self);
+            self.root.tasks.spawn_loop(async move {
+                while this.layout().moves().contains(&it)
+                    && let Err(why) = this.catch_up(&it, version).await
+                {
+                    this.moves.waits.lock().insert(it.id, why);
+                    sleep(RETRY_AFTER).await;
+                }
+            });
+        }
+    }
+
+    /// Fetches all that was written before the switch, and serves the partitions.
+    async fn catch_up(self: &Arc<Self>, it: &Move, version: u64) -> Result<(), String> {
+        if !self.has_copy(it) {
+            // Clients wait for it.
+            self.copy(it, u64::MAX).await?;
+        }
+        let mut handover = self.old_owners(it);
+        let drained = self.take_step(self.sources(it.from), Step::Drain(it.from)).await;
+        let sealed =
+            self.take_step(drained.into_keys().collect(), Step::Seal(it.from, version)).await;
+        handover.fetched = sealed.iter().map(|(id, theirs)| (*id, theirs.role)).collect();
+        if !handover.is_complete() {
+            return Err(format!(
+                "needs half of the {} old owners, and reaches {}; bring the others back, or forget them and give up the data that only they hold",
+                handover.owners,
+                sealed.len()
+            ));
+        }
+        if handover.may_miss_home() {
+            sleep(self.root.replica.hlc.max_drift() + self.root.role.timeout / 3).await;
+        }
+        for (id, theirs) in sealed.iter().filter(|(id, _)| **id != self.root.mail.me) {
+            self.transfer(*id, theirs, &it.partitions, Direction::Fetch).await?;
+        }
+        if let Some(path) = self.path(it.to) {
+            timeout(path.role.timeout, path.begin_new_shares_soon())
+                .await
+                .map_err(|_| "waits for its disk")?;
+        }
+        self.note_caught_up(it.id);
+        Ok(())
+    }
+
+    /// Returns those of these owners that have joined, and have taken the step.
+    async fn take_step(
+        self: &Arc<Self>,
+        owners: Vec<NodeId>,
+        step: Step,
+    ) -> BTreeMap<NodeId, Aligned> {
+        let answers =
+            join_all(owners.iter().map(|id| self.align(*id, Some(step))).collect::<Vec<_>>()).await;
+        owners
+            .into_iter()
+            .zip(answers)
+            .filter_map(|(id, it)| Some((id, it.filter(|it| it.joined.is_some())?)))
+            .collect()
+    }
+
+    /// Gives each owner of a shard what it lacks in these partitions, and drops them here.
+    async fn drop_strays(
+        self: &Arc<Self>,
+        shard: ShardId,
+        partitions: &PartitionSet,
+    ) -> Result<(), String> {
+        let (replica, owners, layout) = (&self.root.replica, self.sources(shard), self.layout());
+        let is_missing = |id: &NodeId| !owners.contains(id) && !layout.is_lost(*id);
+        if owners.is_empty() || layout.owners(shard).into_iter().flatten().any(is_missing) {
+            return Err("an owner is down".to_owned());
+        }
+        // What arrives after this stays for the next time.
+        let buckets = BucketSet::of(partitions);
+        let held = move |store: &Keyspace| {
+            let entries = |key: Key| store.read(&key).into_keyed(&key).collect::<Vec<_>>();
+            store
+                .keys_in(&buckets)
+                .flat_map(entries)
+                .map(|it| (it.key, it.entry.version))
+                .collect::<Vec<_>>()
+        };
+        let held = replica.scans.run(replica.store(), held).await;
+        let check = || {
+            let layout = self.layout();
+            let is_there =
+                layout.shards().get(&shard).is_some_and(|it| partitions.is_subset(&it.partitions));
+            (is_there && partitions.is_subset(&layout.foreign_to(self.root.mail.me)))
+                .then_some(())
+                .ok_or("they have moved on")
+        };
+        for owner in owners {
+            let theirs = self.align(owner, None).await.ok_or("an owner does not answer")?;
+            check()?;
+            self.transfer(owner, &theirs, partitions, Direction::Send).await?;
+        }
+        for some in held.chunks(DROPPED_ENTRIES) {
+            check()?;
+            replica.discard(some).await.map_err(|error| error.to_string())?;
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,5 @@
+//! Reads that cover all partitions: listings, counts and exports. Each asks one owner of each partition.
+
+pub(crate) mod exports;
+pub(crate) mod listing;
+pub(crate) mod sources;
