@@ -211,6 +211,10 @@ impl OpLog for DelayedLog {
         self.inner.stats()
     }
 
+    async fn sync(&self) -> Result<(), LogError> {
+        self.inner.sync().await
+    }
+
     async fn close(&self) -> Result<(), LogError> {
         self.inner.close().await
     }

@@ -360,7 +360,12 @@ impl Node {
     /// # Errors
     /// Those of [`OpLog::replay`](crate::ports::OpLog::replay). The node must not be started then.
     pub async fn replay(&self) -> Result<Replayed, LogError> {
-        self.replica.replay().await
+        let replayed = self.replica.replay().await?;
+        // It was stopped before it had dropped them, and its seed may lead to another cluster.
+        if self.members.view().others().next().is_none() {
+            self.replica.drop_flush_marks().await;
+        }
+        Ok(replayed)
     }
 
     /// Joins or founds the cluster, and serves. Returns at once. [`ClientApi::readiness`] reports the progress.

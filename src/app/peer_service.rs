@@ -66,7 +66,7 @@ impl ReplicaApi for PeerService {
         self.slow_calls.note_read(caller, trace);
         let members = &self.announcer.members;
         let counts = members.view().has_joined()
-            && members.ownership().serves_key(caller.shard, target.key());
+            && members.ownership().tenure_of(target.key()) == Some(caller.tenure);
         counts.then(|| self.replica.view(target)).ok_or(NotJoined)
     }
 

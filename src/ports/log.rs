@@ -69,6 +69,12 @@ pub trait OpLog: Send + Sync + 'static {
         Err(LogError::NoBackups)
     }
 
+    /// Makes every append that has returned survive a power cut, whatever the fsync policy. Cancel safe.
+    ///
+    /// # Errors
+    /// [`LogError::Failed`].
+    async fn sync(&self) -> Result<(), LogError>;
+
     /// Sizes and counts.
     fn stats(&self) -> LogStats;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::domain::layout::ShardId;
+use crate::domain::layout::Tenure;
 use crate::domain::{
     Bucket, BucketSet, ClockDrift, ClockReading, Digest, DigestLevel, Entry, Key, KeyState,
     KeyedEntry, NodeId, ReadTarget, Summary, Timestamp, TraceContext, Version,
@@ -94,8 +94,8 @@ pub struct Caller {
     pub node: Option<NodeId>,
     /// The time from the arrival of the request to the call.
     pub waited: Duration,
-    /// For reads: the shard whose quorum the sender counts. A node only answers if it serves the key in that shard.
-    pub shard: ShardId,
+    /// For reads: the tenure whose quorum the sender counts. A node only answers if it serves the key in that tenure.
+    pub tenure: Tenure,
 }
 
 /// Where writes to be [applied](ReplicaApi::apply) come from.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::domain::layout::{LayoutId, ShardId};
+use crate::domain::layout::{LayoutId, Tenure};
 use crate::domain::{
     BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, Member, NodeId,
     ReadTarget, Summary, Timestamp, TraceContext,
@@ -153,14 +153,14 @@ pub struct PeerCall {
     pub timeout: Duration,
     /// The trace of the client's request, if it has one.
     pub trace: Option<TraceContext>,
-    /// For reads: see [`Caller::shard`](super::Caller::shard). It MUST reach the peer.
-    pub shard: ShardId,
+    /// For reads: see [`Caller::tenure`](super::Caller::tenure). It MUST reach the peer.
+    pub tenure: Tenure,
 }
 
 impl From<Duration> for PeerCall {
     /// Without a trace.
     fn from(timeout: Duration) -> Self {
-        Self { timeout, trace: None, shard: ShardId::EVERYONE }
+        Self { timeout, trace: None, tenure: Tenure::default() }
     }
 }
 

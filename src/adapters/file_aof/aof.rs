@@ -160,6 +160,13 @@ impl OpLog for FileAof {
         opening.await.map_err(|error| LogError::Failed(error.to_string()))?
     }
 
+    async fn sync(&self) -> Result<(), LogError> {
+        let Some(writer) = self.writer.get() else { return Ok(()) };
+        let shared = Arc::clone(writer.shared());
+        let synced = tokio::task::spawn_blocking(move || shared.force()).await;
+        synced.map_err(|error| LogError::Failed(error.to_string()))?
+    }
+
     async fn close(&self) -> Result<(), LogError> {
         self.closing.store(true, Ordering::Relaxed);
         let Some(writer) = self.writer.get() else { return Ok(()) };

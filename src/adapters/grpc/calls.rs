@@ -295,7 +295,7 @@ mod tests {
     use crate::adapters::grpc::wire::Read;
 
     fn read(key: impl Into<bytes::Bytes>) -> request::Kind {
-        request::Kind::Read(Read { key: key.into(), members: None, shard: 0 })
+        request::Kind::Read(Read { key: key.into(), members: None, tenure: 0 })
     }
 
     type Answer = oneshot::Receiver<CallResult>;

@@ -468,7 +468,7 @@ mod tests {
         let read = |trace| {
             let kind = Some(wire::request::Kind::Read(target_to_wire(
                 &Key::new("k").unwrap().into(),
-                crate::domain::layout::ShardId::EVERYONE,
+                crate::domain::layout::Tenure::default(),
             )));
             wire::Request { id: 1, kind, trace: trace_to_wire(trace) }.encode_to_vec()
         };

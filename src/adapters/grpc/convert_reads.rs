@@ -1,6 +1,6 @@
 //! Converts reads, and copies of keys.
 
-use crate::domain::layout::ShardId;
+use crate::domain::layout::Tenure;
 use crate::domain::{Entry, Key, KeyState, KeyedEntry, Part, ReadTarget};
 use crate::ports::PeerError;
 
@@ -12,7 +12,7 @@ use super::wire;
 /// Maximum number of members in a page.
 const MAX_PAGE_MEMBERS: usize = 10_000;
 
-pub(super) fn target_to_wire(target: &ReadTarget, shard: ShardId) -> wire::Read {
+pub(super) fn target_to_wire(target: &ReadTarget, tenure: Tenure) -> wire::Read {
     let members = match target {
         ReadTarget::Value(_) => None,
         ReadTarget::Members { after, limit, .. } => Some(wire::MemberPage {
@@ -20,7 +20,7 @@ pub(super) fn target_to_wire(target: &ReadTarget, shard: ShardId) -> wire::Read 
             limit: *limit as u64,
         }),
     };
-    wire::Read { key: stored(target.key()), members, shard: shard.0 }
+    wire::Read { key: stored(target.key()), members, tenure: tenure.0 }
 }
 
 pub(super) fn target_from_wire(read: &wire::Read) -> Result<ReadTarget, Malformed> {

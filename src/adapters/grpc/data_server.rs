@@ -20,7 +20,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tokio_util::task::TaskTracker;
 use tonic::{Status, Streaming};
 
-use crate::domain::layout::ShardId;
+use crate::domain::layout::Tenure;
 use crate::domain::{NodeId, ReadTarget, TraceContext};
 use crate::ports::{ApplyContext, Caller, Origin, ReplicaApi};
 
@@ -64,7 +64,7 @@ struct PendingRead {
 }
 
 enum Kind {
-    Read(ReadTarget, ShardId),
+    Read(ReadTarget, Tenure),
     Malformed(String),
 }
 
@@ -154,9 +154,9 @@ impl DataServer {
     fn answer(&self, question: PendingRead, now: Option<Instant>) -> Reply {
         let PendingRead { id, kind, trace, received } = question;
         let waited = now.map_or(Duration::ZERO, |now| now.saturating_duration_since(received));
-        let caller = |shard| Caller { node: self.caller, waited, shard };
+        let caller = |tenure| Caller { node: self.caller, waited, tenure };
         let kind = match kind {
-            Kind::Read(target, shard) => match self.replica.read(&target, caller(shard), trace) {
+            Kind::Read(target, tenure) => match self.replica.read(&target, caller(tenure), trace) {
                 Ok(copy) => copy_to_wire(&copy),
                 Err(refused) => reply::Kind::Rejected(refused.to_string()),
             },
@@ -187,7 +187,7 @@ impl DataServer {
                     Err(malformed) => Kind::Malformed(malformed.0),
                 },
                 Some(request::Kind::Read(read)) => match target_from_wire(&read) {
-                    Ok(target) => Kind::Read(target, ShardId(read.shard)),
+                    Ok(target) => Kind::Read(target, Tenure(read.tenure)),
                     Err(malformed) => Kind::Malformed(malformed.0),
                 },
                 None => Kind::Malformed("unknown request type".into()),

@@ -308,7 +308,7 @@ mod tests {
         let trying = TaskTracker::new().spawn(task);
         for _ in 0..3 {
             tokio::time::sleep(UNUSED_PEER_TIMEOUT * 9 / 10).await;
-            let read = request::Kind::Read(Read { key: "k".into(), members: None, shard: 0 });
+            let read = request::Kind::Read(Read { key: "k".into(), members: None, tenure: 0 });
             assert!(matches!(link.call(read, SECOND.into()).await, Err(PeerError::Unreachable(_))));
             assert!(!link.is_closed());
         }

@@ -323,7 +323,7 @@ impl PeerTransport for GrpcPeers {
         let _call = self.begin()?;
         let links = self.links(peer)?;
         let reply =
-            links.reads.call(request::Kind::Read(target_to_wire(&target, call.shard)), call);
+            links.reads.call(request::Kind::Read(target_to_wire(&target, call.tenure)), call);
         links.reads.counted(reply.await.and_then(copy_from_wire))
     }
 

@@ -127,6 +127,10 @@ impl OpLog for MemoryLog {
         LogStats { appended, is_full, ..LogStats::default() }
     }
 
+    async fn sync(&self) -> Result<(), LogError> {
+        Ok(())
+    }
+
     async fn close(&self) -> Result<(), LogError> {
         self.life.lock().ended.get_or_insert(LogError::Closed);
         Ok(())

@@ -232,7 +232,8 @@ impl PeerTransport for MemoryTransport {
         call: PeerCall,
     ) -> Result<KeyState, PeerError> {
         let replica = self.reach_peer(peer, call.timeout).await?;
-        let copy = replica.read(&target, Caller { shard: call.shard, ..self.caller() }, call.trace);
+        let copy =
+            replica.read(&target, Caller { tenure: call.tenure, ..self.caller() }, call.trace);
         copy.map_err(|refused| PeerError::Rejected(refused.to_string()))
     }
 

@@ -282,7 +282,7 @@ impl WritePath {
             let Some((first, arrived)) = packets.first() else { return };
             let (life, caller) = (
                 first.life,
-                Caller { node: Some(from), waited: arrived.elapsed(), shard: self.shard },
+                Caller { node: Some(from), waited: arrived.elapsed(), ..Caller::default() },
             );
             let mut commits = Vec::new();
             for (packet, _) in packets {
@@ -509,7 +509,7 @@ impl WritePath {
     }
 
     /// The same for the data alone.
-    pub(super) async fn pull_from(&self, member: NodeId) -> bool {
+    pub(crate) async fn pull_from(&self, member: NodeId) -> bool {
         let Some(peer) = self.members.view().get(member).map(Peer::from) else { return false };
         let pulled = self.anti_entropy.pull_once(&peer, self.shard).await;
         pulled

@@ -2,7 +2,7 @@
 
 pub(crate) mod controller;
 mod horizon;
-mod moves;
+pub(crate) mod moves;
 mod services;
 pub(crate) mod shards;
 mod voting;

@@ -15,10 +15,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::shards::Shards;
 use crate::app::Keyspace;
 use crate::app::repair::exchange::Direction;
+use crate::app::write::write_path::WritePath;
 use crate::domain::layout::{
     Handover, LayoutId, Move, MoveId, MoveProgress, NodeReport, PartitionSet, Sealed, ShardId,
 };
-use crate::domain::{BucketSet, Key, NodeId, Placement, Pressure, Timestamp};
+use crate::domain::{Bucket, BucketSet, Key, NodeId, Placement, Pressure, Timestamp};
 use crate::ports::{Peer, Service};
 
 /// How often copies are brought up to date until their switch, and how often a node looks for strays.
@@ -27,14 +28,17 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits before it tries to catch up again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
+/// How long the disk may take to sync a copy.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// How many partitions are handed over at a time, and how many entries are dropped at a time.
 const STRAY_PARTITIONS: usize = 512;
 const DROPPED_ENTRIES: usize = 512;
 
 #[derive(Default)]
 pub(super) struct Moves {
-    /// For each move to this node: in which of its generations it has copied the data, and when it first had all.
-    copied: Mutex<BTreeMap<MoveId, (u64, Instant)>>,
+    /// For each move to this node: in which of its generations it has copied the data.
+    copied: Mutex<BTreeMap<MoveId, u64>>,
     /// What each waits for.
     waits: Mutex<BTreeMap<MoveId, String>>,
     /// Those for which a task catches up.
@@ -42,12 +46,14 @@ pub(super) struct Moves {
     wake: Notify,
 }
 
-/// What an old owner is asked to do (see [`Handover`]).
+/// What a node is asked to do. See [`Handover`] for the first two.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Step {
     Drain(ShardId),
     /// With the version of the switch.
     Seal(ShardId, u64),
+    /// From the node that asks.
+    FetchInternalKeys,
 }
 
 /// What a node says once it has the layout of the one that asks.
@@ -59,7 +65,8 @@ pub(crate) struct Aligned {
     horizon: Timestamp,
     /// The latest timestamp that it has issued or seen.
     last: Timestamp,
-    role: Sealed,
+    /// Its role in each of its shards.
+    roles: BTreeMap<ShardId, Sealed>,
 }
 
 impl Shards {
@@ -78,9 +85,24 @@ impl Shards {
         self.catch_up_layout(node, theirs.layout.version).await.then_some(theirs)
     }
 
-    /// The same with all members. Afterwards the clock of this node is past theirs.
-    pub(crate) async fn align_all(self: &Arc<Self>) {
-        join_all(self.reachable().into_iter().map(|id| self.align(id, None))).await;
+    /// The same with all members. Afterwards the clock of this node is past theirs. Returns whether the home node and half of
+    /// the owners of each shard were among them. It tries again for that until the deadline. Cancel safe.
+    pub(crate) async fn align_all(self: &Arc<Self>, step: Option<Step>, deadline: Instant) -> bool {
+        loop {
+            let members = self.reachable().into_iter().chain([self.root.mail.me]);
+            let answers = self.take_step(members.collect(), step).await;
+            let is_heard = |shard: &ShardId| {
+                let owners = self.owners_among(*shard, &answers);
+                owners.is_complete() && !owners.may_miss_home()
+            };
+            if self.layout().shards().keys().all(is_heard) {
+                return true;
+            }
+            if Instant::now() + RETRY_AFTER >= deadline {
+                return false;
+            }
+            sleep(RETRY_AFTER).await;
+        }
     }
 
     pub(super) async fn answer_align(
@@ -88,7 +110,7 @@ impl Shards {
         from: NodeId,
         question: (LayoutId, Option<Step>),
     ) -> Option<Aligned> {
-        let ((layout, step), root, mut role) = (question, &self.root, Sealed::default());
+        let ((layout, step), root) = (question, &self.root);
         if !self.catch_up_layout(from, layout.version).await
             || ![0, self.layout().id.origin].contains(&layout.origin)
         {
@@ -102,11 +124,17 @@ impl Shards {
                 timeout(root.role.timeout, path.state.running.settled()).await.ok()?;
             }
             timeout(root.role.timeout, root.replica.settled()).await.ok()?;
-            let view = path.role.view();
-            role = Sealed { term: view.term, is_home: view.is_me && view.is_ready };
         }
+        if matches!(step, Some(Step::FetchInternalKeys)) && from != root.mail.me {
+            root.pull_from(from).await.then_some(())?;
+        }
+        let role_in = |path: Arc<WritePath>| {
+            let view = path.role.view();
+            (path.shard, Sealed { term: view.term, is_home: view.is_me && view.is_ready })
+        };
+        let roles = self.own_paths().into_iter().map(role_in).collect();
         let (horizon, last) = (root.replica.horizon(), root.replica.hlc.last());
-        Some(Aligned { layout: self.layout().id, joined: self.joined(), horizon, last, role })
+        Some(Aligned { layout: self.layout().id, joined: self.joined(), horizon, last, roles })
     }
 
     /// The generation of this node, if it has joined.
@@ -133,13 +161,7 @@ impl Shards {
 
     fn has_copy(&self, it: &Move) -> bool {
         self.layout().is_owner(self.root.mail.me, it.from)
-            || self.moves.copied.lock().get(&it.id).is_some_and(|at| Some(at.0) == self.joined())
-    }
-
-    /// Whether a power cut could take a copy. After the switch, the fence would keep its old entries from coming again.
-    fn is_unsynced(&self, it: &Move) -> bool {
-        let age = self.moves.copied.lock().get(&it.id).map(|(_, at)| at.elapsed());
-        age.is_some() && self.root.replica.log.stats().unsynced_for >= age
+            || self.moves.copied.lock().get(&it.id).is_some_and(|it| Some(*it) == self.joined())
     }
 
     pub(crate) fn report(&self) -> NodeReport {
@@ -154,8 +176,6 @@ impl Shards {
                 waiting(
                     self.moves.waits.lock().get(&it.id).map_or("copies the data", String::as_str),
                 )
-            } else if self.is_unsynced(it) {
-                waiting("syncs its copy to the disk")
             } else if self.path(it.to).is_some_and(|path| path.role.view().is_ready) {
                 MoveProgress::Copied
             } else {
@@ -167,6 +187,7 @@ impl Shards {
             zone: self.settings.zone.clone(),
             max_memory: self.root.live.limits().max_memory.as_bytes().unwrap_or_default(),
             live_bytes: memory.live,
+            evicts: self.root.memory.may_evict(),
             keys: self.root.replica.store().stats().keys,
             needs_horizon: memory.pressure() >= Pressure::Short,
             strays: self.strays().len(),
@@ -235,7 +256,7 @@ impl Shards {
                 break;
             }
         }
-        if !self.old_owners(it).is_complete() {
+        if !self.owners_among(it.from, &BTreeMap::new()).is_complete() {
             result?;
         }
         if self.root.replica.horizon() > horizon {
@@ -243,7 +264,10 @@ impl Shards {
             self.root.replica.drop_tombstones().await;
         }
         if !self.has_copy(it) {
-            self.moves.copied.lock().insert(it.id, (generation, Instant::now()));
+            // After the switch, the fence would keep old entries that a power cut has taken from coming again.
+            let synced = timeout(SYNC_TIMEOUT, self.root.replica.log.sync()).await;
+            synced.map_err(|_| "waits for its disk")?.map_err(|error| error.to_string())?;
+            self.moves.copied.lock().insert(it.id, generation);
         }
         Ok(())
     }
@@ -259,8 +283,12 @@ impl Shards {
         let peer =
             self.root.members.view().get(node).filter(|_| theirs.joined.is_some()).map(Peer::from);
         let peer = peer.ok_or_else(|| format!("waits until {node} has joined"))?;
-        let (buckets, horizon) =
-            (BucketSet::of(partitions), (direction != Direction::Fetch).then_some(theirs.horizon));
+        let mut buckets = BucketSet::of(partitions);
+        if direction == Direction::Fetch {
+            // The copy may be from an owner that has missed a flush.
+            buckets.insert(Bucket::INTERNAL);
+        }
+        let horizon = (direction != Direction::Fetch).then_some(theirs.horizon);
         let result =
             self.root.anti_entropy.transfer(&peer, Some(&buckets), horizon, direction).await;
         result.map_err(|error| format!("cannot compare its data with {node}: {error}"))?;
@@ -269,11 +297,14 @@ impl Shards {
         is_same.then_some(()).ok_or_else(|| format!("has lost contact with {node}"))
     }
 
-    fn old_owners(&self, it: &Move) -> Handover {
+    /// The owners of a shard, and which of them have answered.
+    fn owners_among(&self, shard: ShardId, answers: &BTreeMap<NodeId, Aligned>) -> Handover {
         let (layout, view) = (self.layout(), self.root.members.view());
-        let owners = layout.owners(it.from);
+        let owners = layout.owners(shard);
+        let fetched =
+            answers.iter().filter_map(|(id, it)| Some((*id, *it.roles.get(&shard)?))).collect();
         let lost = owners.into_iter().flatten().filter(|id| layout.is_lost(**id)).count();
-        Handover { owners: Placement::among(&view, owners).size(), lost, fetched: BTreeMap::new() }
+        Handover { owners: Placement::among(&view, owners).size(), lost, fetched }
     }
 
     /// Acts on a new layout: begins to catch up with each move that is switched.
@@ -307,11 +338,11 @@ impl Shards {
             // Clients wait for it.
             self.copy(it, u64::MAX).await?;
         }
-        let mut handover = self.old_owners(it);
-        let drained = self.take_step(self.sources(it.from), Step::Drain(it.from)).await;
+
+        let drained = self.take_step(self.sources(it.from), Some(Step::Drain(it.from))).await;
         let sealed =
-            self.take_step(drained.into_keys().collect(), Step::Seal(it.from, version)).await;
-        handover.fetched = sealed.iter().map(|(id, theirs)| (*id, theirs.role)).collect();
+            self.take_step(drained.into_keys().collect(), Some(Step::Seal(it.from, version))).await;
+        let handover = self.owners_among(it.from, &sealed);
         if !handover.is_complete() {
             return Err(format!(
                 "needs half of the {} old owners, and reaches {}; bring the others back, or forget them and give up the data that only they hold",
@@ -338,10 +369,10 @@ impl Shards {
     async fn take_step(
         self: &Arc<Self>,
         owners: Vec<NodeId>,
-        step: Step,
+        step: Option<Step>,
     ) -> BTreeMap<NodeId, Aligned> {
         let answers =
-            join_all(owners.iter().map(|id| self.align(*id, Some(step))).collect::<Vec<_>>()).await;
+            join_all(owners.iter().map(|id| self.align(*id, step)).collect::<Vec<_>>()).await;
         owners
             .into_iter()
             .zip(answers)

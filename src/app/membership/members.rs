@@ -136,8 +136,7 @@ impl Members {
 
     /// Whether this node holds a key, and answers for it.
     pub(crate) fn serves(&self, key: &Key) -> bool {
-        let ownership = self.ownership();
-        ownership.serves_key(ownership.layout().shard_of_key(key), key)
+        self.ownership().tenure_of(key).is_some()
     }
 
     /// Later saves contain this layout.

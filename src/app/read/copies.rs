@@ -25,6 +25,7 @@ impl Reader {
         let view = self.members.view();
         let (layout, is_plain) = (self.members.layout(), key.is_part() || is_value);
         let shard = layout.shard_of_key(key);
+        let tenure = layout.tenure(shard);
         let placement = Placement::among(&view, layout.owners(shard));
         let members = ReadTarget::Members { key: key.clone(), after: None, limit: MEMBERS };
         let target = if is_plain { key.clone().into() } else { members };
@@ -36,7 +37,7 @@ impl Reader {
                     return (member, Err("the member is down".to_owned()));
                 }
                 let timeout = peer_call_timeout(deadline, self.peer_timeout);
-                let call = PeerCall { timeout, trace: None, shard };
+                let call = PeerCall { timeout, trace: None, tenure };
                 let copy = self.transport.read(&Peer::from(&member), target, call).await;
                 (member, copy.map_err(|error| error.to_string()))
             }

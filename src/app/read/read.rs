@@ -18,7 +18,7 @@ use crate::app::repair::read_repair::ReadRepair;
 use crate::app::replica::replica::Replica;
 use crate::app::runtime::settings::peer_call_timeout;
 use crate::app::runtime::tasks::Tasks;
-use crate::domain::layout::ShardId;
+use crate::domain::layout::Tenure;
 use crate::domain::{
     Confirmation, Entry, Key, KeyState, Liveness, MemberView, NodeId, Placement, Progress,
     QuorumSpec, ReadQuorum, ReadTarget, Required, TraceContext,
@@ -134,7 +134,7 @@ impl Reader {
                     if !write_back.sent_to().is_empty() && self.members.is_partitioned() {
                         // The key may have moved on without what was written back.
                         let again = self.ask_owners(&target, among, deadline, trace).await;
-                        if again.shard != reading.shard {
+                        if again.tenure != reading.tenure {
                             continue;
                         }
                         achieved = achieved.min(again.quorum.achieved());
@@ -211,7 +211,7 @@ impl Reader {
         let shard = ownership.layout().shard_of_key(target.key());
         let placement = Placement::among(&view, ownership.layout().owners(shard));
         let (required, peers) = (required(placement.size()), self.nearest_first(&view, placement));
-        let is_served = ownership.serves_key(shard, target.key());
+        let is_served = ownership.tenure_of(target.key()).is_some();
         let was_refused = !is_served && placement.includes(view.me().id);
         let quorum = if view.has_joined() && is_served {
             ReadQuorum::new(required, view.me().id, own_copy, peers)
@@ -222,7 +222,7 @@ impl Reader {
         Reading {
             reader,
             view,
-            shard,
+            tenure: ownership.layout().tenure(shard),
             was_refused,
             target: target.clone(),
             quorum,
@@ -289,8 +289,8 @@ type CopyReply = (NodeId, Result<KeyState, PeerError>);
 struct Reading {
     reader: Arc<Reader>,
     view: Arc<MemberView>,
-    shard: ShardId,
-    /// Whether an owner does not serve the key in that shard.
+    tenure: Tenure,
+    /// Whether an owner does not serve the key in that tenure.
     was_refused: bool,
     target: ReadTarget,
     quorum: ReadQuorum,
@@ -403,7 +403,7 @@ impl QuorumCall for Reading {
         };
         let (transport, target) = (Arc::clone(&self.reader.transport), self.target.clone());
         let timeout = peer_call_timeout(self.deadline, self.reader.peer_timeout);
-        let call = PeerCall { timeout, trace: self.trace, shard: self.shard };
+        let call = PeerCall { timeout, trace: self.trace, tenure: self.tenure };
         self.replies
             .push(Box::pin(async move { (peer.id, transport.read(&peer, target, call).await) }));
         Some(self.reader.hedge.at(id))

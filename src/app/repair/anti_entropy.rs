@@ -213,10 +213,9 @@ impl AntiEntropy {
     /// comparisons, which may be with a peer that hangs.
     pub(crate) async fn pull_once(&self, peer: &Peer, shard: ShardId) -> Result<(), PeerError> {
         let mut scope = self.common_layout(peer).await?.map(|it| BucketSet::of(&it.kept_by(shard)));
-        scope
-            .iter_mut()
-            .filter(|_| shard == ShardId::EVERYONE)
-            .for_each(|it| it.insert(Bucket::INTERNAL));
+        if let Some(scope) = &mut scope {
+            scope.insert(Bucket::INTERNAL);
+        }
         self.transfer(peer, scope.as_ref(), None, Direction::Fetch).await
     }
 

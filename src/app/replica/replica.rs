@@ -520,13 +520,18 @@ impl Replica {
             self.store.flushed.notified().await;
             let began = Instant::now();
             self.scans.run(&self.store, Keyspace::sweep).await;
-            if is_alone()
-                && let Err(error) = self.drop_internal_keys(InternalKey::flushes()).await
-            {
-                tracing::warn!(%error, "flush marks not dropped");
+            if is_alone() {
+                self.drop_flush_marks().await;
             }
             // Flushes of a small database must not keep a core busy with scanning a large one.
             tokio::time::sleep(began.elapsed()).await;
+        }
+    }
+
+    /// For a node that has no other members.
+    pub(crate) async fn drop_flush_marks(&self) {
+        if let Err(error) = self.drop_internal_keys(InternalKey::flushes()).await {
+            tracing::warn!(%error, "flush marks not dropped");
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::app::read::read::ReadResult;
 use crate::domain::{Key, QuorumSpec, ReadTarget};
-use crate::ports::{Command, Origin, Reach, Verdict, WriteCondition};
+use crate::ports::{Command, Origin, Verdict, WriteCondition};
 
 use super::write_path::{Failure, Request, WritePath};
 
@@ -18,13 +18,6 @@ impl WritePath {
         request: &Request,
         term: u64,
     ) -> Result<(QuorumSpec, Option<ReadResult>), Failure> {
-        if term > 0
-            && request.reach.as_deref() == Some(&Reach::AllNodes)
-            && let Some(shards) = self.shards.upgrade()
-        {
-            // A flush has to be later than the writes of the other home nodes.
-            Box::pin(shards.align_all()).await;
-        }
         let mut quorum = request.quorum;
         let (key, is_about_members) = match &request.command {
             Command::Program(..)

@@ -22,6 +22,7 @@ use crate::app::home::mail::Mail;
 use crate::app::home::role::Role;
 use crate::app::home::waiting::Waiters;
 use crate::app::hooks::chain::HookChain;
+use crate::app::layout::moves::Step;
 use crate::app::layout::shards::Shards;
 use crate::app::membership::members::Members;
 use crate::app::memory::memory_guard::MemoryGuard;
@@ -36,7 +37,7 @@ use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::tasks::Tasks;
 use crate::domain::layout::ShardId;
 use crate::domain::{Key, MemberView, NodeId, Placement, QuorumSpec, Timestamp, TraceContext};
-use crate::ports::{ClientError, Command, CommandResult, MetadataStore, Programs, Reach};
+use crate::ports::{ClientError, Command, CommandResult, MetadataStore, Programs, Reach, Verdict};
 
 use super::key_locks::KeyLocks;
 use super::long_runs::{Deadline, LongRuns};
@@ -225,6 +226,13 @@ impl WritePath {
         term: u64,
     ) -> Result<CommandResult, Failure> {
         let _busy = self.role.begin(term)?;
+        let is_for_all = term > 0 && request.reach.as_deref() == Some(&Reach::AllNodes);
+        let shards = if is_for_all { self.shards.upgrade() } else { None };
+        // A flush has to be later than the writes of the other home nodes.
+        let is_latest = match &shards {
+            Some(shards) => Box::pin(shards.align_all(None, Instant::now())).await,
+            None => true,
+        };
         let (quorum, read) = self.fetch(request, term).await?;
         // In this order: whoever drains the shard first changes the layout, and then waits for what is running.
         let _running = self.state.running.begin();
@@ -241,7 +249,18 @@ impl WritePath {
                 Ok(None) => return Ok(CommandResult::unknown()),
                 Err(failure) => return tally.after_failure(failure),
             };
-            if let Some(result) = self.reply(request, (quorum, read), committed, &mut tally).await {
+            let must_spread = quorum != QuorumSpec::ONE && !committed.range.is_empty();
+            if let Some(mut result) =
+                self.reply(request, (quorum, read), committed, &mut tally).await
+            {
+                if let (Some(shards), Ok(result), true) = (&shards, &mut result, must_spread) {
+                    // A quorum of all members says nothing about the owners of one shard.
+                    let spread =
+                        shards.align_all(Some(Step::FetchInternalKeys), request.deadline.at);
+                    if !is_latest || !Box::pin(spread).await {
+                        result.answer.verdict = Verdict::Partial;
+                    }
+                }
                 return result;
             }
             // A replica holds something newer than this plain write. The next attempt gets a later version.

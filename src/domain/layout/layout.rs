@@ -23,6 +23,11 @@ impl ShardId {
     pub const EVERYONE: Self = Self(0);
 }
 
+/// Names a shard from one move into it until the next one. Only answers from one tenure make up a read quorum. Otherwise one
+/// owner could answer before a partition leaves, and another one after it is back, and both lack what was written meanwhile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub struct Tenure(pub u64);
+
 /// Partitions with the same owners.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Shard {
@@ -184,6 +189,11 @@ impl Layout {
             return ShardId::EVERYONE;
         }
         self.shard_of(Partition::of(key.as_bytes()))
+    }
+
+    /// The present tenure of a shard. That of [`ShardId::EVERYONE`] is always the default.
+    pub fn tenure(&self, shard: ShardId) -> Tenure {
+        Tenure(shard.0 ^ self.shards.get(&shard).map_or(0, |it| it.gained))
     }
 
     /// The owners of a shard. `None` if these are all members. A shard that is gone has none.

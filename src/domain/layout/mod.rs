@@ -12,7 +12,7 @@ mod steering;
 mod survey;
 
 pub use handover::{Handover, Sealed};
-pub use layout::{Layout, LayoutId, LayoutNode, Move, MoveId, NodeUse, Shard, ShardId};
+pub use layout::{Layout, LayoutId, LayoutNode, Move, MoveId, NodeUse, Shard, ShardId, Tenure};
 pub use ownership::Ownership;
 pub use partition_set::PartitionSet;
 pub use plan::{Plan, Step, plan};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Layout, MoveId, PartitionSet, ShardId};
+use super::{Layout, MoveId, PartitionSet, ShardId, Tenure};
 use crate::domain::{Key, NodeId, Partition};
 
 /// A layout, as one node uses it. The node *serves* the partitions of its shards, once it has caught up with their moves.
@@ -46,12 +46,14 @@ impl Ownership {
         self.served.get(&shard).is_some_and(|served| partitions.is_subset(served))
     }
 
-    /// The same for a key.
-    pub fn serves_key(&self, shard: ShardId, key: &Key) -> bool {
+    /// The tenure in which this node serves a key, if it does.
+    pub fn tenure_of(&self, key: &Key) -> Option<Tenure> {
         if !self.layout.is_partitioned() || key.is_internal() {
-            return shard == ShardId::EVERYONE;
+            return Some(Tenure::default());
         }
-        self.served.get(&shard).is_some_and(|it| it.contains(Partition::of(key.as_bytes())))
+        let partition = Partition::of(key.as_bytes());
+        let (shard, _) = self.served.iter().find(|(_, it)| it.contains(partition))?;
+        Some(self.layout.tenure(*shard))
     }
 
     /// The shards that have got partitions in moves which were finished without this node. A majority has their data, as it has

@@ -26,6 +26,8 @@ pub struct NodeReport {
     pub max_memory: u64,
     /// The memory of its live data, in bytes.
     pub live_bytes: u64,
+    /// Whether it makes room for more partitions by evicting keys.
+    pub evicts: bool,
     /// The number of keys that it holds.
     pub keys: u64,
     /// Whether garbage fills its memory. Tombstones are only dropped while nothing moves.

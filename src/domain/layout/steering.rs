@@ -608,6 +608,16 @@ mod tests {
     }
 
     #[test]
+    fn a_node_of_a_full_cache_is_replaced() {
+        let mut world = World::settled("aaaa");
+        world.partition_bytes = MIB / 4;
+        (0..4).for_each(|node| world.report(node).evicts = true);
+        world.set(&[0], Presence::Down);
+        world.after(REPLACE_AFTER);
+        assert_eq!(world.state(0), Some(NodeUse::Replaced));
+    }
+
+    #[test]
     fn the_partitions_of_a_lost_node_wait_for_a_node_with_memory() {
         let mut world = World::settled("aaa");
         world.partition_bytes = MIB / 4;

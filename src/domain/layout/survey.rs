@@ -173,7 +173,12 @@ impl Survey {
                 mean.saturating_mul(share as u64),
                 layout.nodes.get(&id).map_or(0, |it| it.weight),
             );
-            if limit > 0 && needed > limit - limit / RESERVE && share > layout.held_by(id).len() {
+            let evicts = self.report(id).is_some_and(|it| it.evicts);
+            if !evicts
+                && limit > 0
+                && needed > limit - limit / RESERVE
+                && share > layout.held_by(id).len()
+            {
                 return Err(format!(
                     "too little memory: node {id} would hold about {} MiB, and its max_memory is {} MiB; add a node or raise max_memory",
                     needed >> 20,

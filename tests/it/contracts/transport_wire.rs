@@ -324,7 +324,7 @@ async fn a_request_that_is_malformed_is_rejected_and_those_beside_it_are_served(
         Some(request::Kind::Read(wire::Read {
             key: Bytes::from_static(key),
             members: None,
-            shard: 0,
+            tenure: 0,
         }))
     };
     let too_large = vec![b'v'; (64 << 20) + 1];

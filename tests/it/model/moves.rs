@@ -10,8 +10,8 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use lally::domain::layout::{
-    Handover, Layout, MoveProgress, NodeReport, Ownership, PartitionSet, Presence, Sealed, ShardId,
-    Survey,
+    Handover, Layout, MoveProgress, NodeReport, Ownership, PartitionSet, Presence, Sealed, Survey,
+    Tenure,
 };
 use lally::domain::{NodeId, Partition, QuorumSpec};
 
@@ -37,8 +37,8 @@ enum Rule {
 
 /// What a version of the layout says about the partition.
 struct Facts {
-    /// The number of its shard, and the owners.
-    shard: usize,
+    /// The number of the tenure of its shard, and the owners.
+    tenure: usize,
     owners: Nodes,
     /// Who serves it before catching up, and after.
     served: [Nodes; 2],
@@ -63,7 +63,7 @@ struct State {
     reported: Nodes,
     holders: Nodes,
     write: Write,
-    /// For each shard: who could have answered a read without the write, since that was acknowledged.
+    /// For each tenure: who could have answered a read without the write, since that was acknowledged.
     missing: [Nodes; 3],
 }
 
@@ -107,7 +107,7 @@ fn is_majority(nodes: Nodes, owners: Nodes) -> bool {
 }
 
 impl Facts {
-    fn of(layout: &Arc<Layout>, partition: Partition, shards: &[ShardId]) -> Self {
+    fn of(layout: &Arc<Layout>, partition: Partition, tenures: &[Tenure]) -> Self {
         let (shard, moving) = (layout.shard_of(partition), layout.moves().first());
         let owners = |shard| those(|node| layout.is_owner(node, shard));
         let served = [BTreeSet::new(), moving.iter().map(|it| it.id).collect()].map(|caught_up| {
@@ -132,7 +132,7 @@ impl Facts {
         };
         Self {
             goes_on: (0..1 << NODES).map(goes_on).collect(),
-            shard: shards.iter().position(|it| *it == shard).unwrap(),
+            tenure: tenures.iter().position(|it| *it == layout.tenure(shard)).unwrap(),
             owners: owners(shard),
             served,
             foreign: those(|node| layout.foreign_to(node).contains(partition)),
@@ -165,10 +165,10 @@ impl Model {
                 layouts.push(Arc::new(layout.clone()));
             }
         }
-        let shards: Vec<_> =
-            layouts[2..].iter().step_by(3).map(|it| it.shard_of(partition)).collect();
+        let tenures: Vec<_> =
+            layouts[2..].iter().step_by(3).map(|it| it.tenure(it.shard_of(partition))).collect();
         Self {
-            facts: layouts[2..].iter().map(|it| Facts::of(it, partition, &shards)).collect(),
+            facts: layouts[2..].iter().map(|it| Facts::of(it, partition, &tenures)).collect(),
             without,
         }
     }
@@ -193,12 +193,8 @@ impl Model {
         let goes_on = facts.goes_on[usize::from(ready)]
             || (state.reported != 0 && !self.has(Rule::EndWithMajority));
         let latest = state.latest + 1;
-        let (next, mut missing) = (self.facts.get(usize::from(latest))?, state.missing);
-        if next.leaving != 0 {
-            // An assumption: no read waits for its answers while its partition leaves a shard and returns to it.
-            missing[next.shard] = 0;
-        }
-        goes_on.then_some(State { latest, reported: 0, missing, ..state })
+        self.facts.get(usize::from(latest))?;
+        goes_on.then_some(State { latest, reported: 0, ..state })
     }
 
     fn write(&self, state: State, node: usize, add: &mut impl FnMut(&'static str, State)) {
@@ -289,8 +285,8 @@ impl Model {
     fn is_read_stale(&self, state: &mut State) -> bool {
         each(!state.holders).any(|node| {
             let facts = self.at(state.versions[node]);
-            state.missing[facts.shard] |= u8::from(self.serves(state, node)) << node;
-            is_majority(state.missing[facts.shard], facts.owners)
+            state.missing[facts.tenure] |= u8::from(self.serves(state, node)) << node;
+            is_majority(state.missing[facts.tenure], facts.owners)
         })
     }
 

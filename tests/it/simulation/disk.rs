@@ -44,7 +44,7 @@ struct Contents {
     moved: i64,
     metadata: Option<NodeMetadata>,
     full: bool,
-    reports_unsynced: bool,
+
     hangs_until: Duration,
 }
 
@@ -174,11 +174,6 @@ impl Disk {
 
     pub fn hang_until(&self, time: Duration) {
         self.contents().hangs_until = time;
-    }
-
-    /// From now on, the log says what a power cut could take. Moves wait for that, so runs without power cuts save the time.
-    pub fn report_unsynced(&self) {
-        self.contents().reports_unsynced = true;
     }
 
     pub fn set_full(&self, full: bool) {
@@ -355,11 +350,15 @@ impl OpLog for OpenDisk {
 
     fn stats(&self) -> LogStats {
         let appended = self.life_state.lock().unwrap().appended;
-        let contents = self.disk.contents();
-        let ages = contents.appended.iter().rev().map(|at| self.world.now().saturating_sub(*at));
-        let unsynced_for =
-            ages.take_while(|age| contents.reports_unsynced && *age < UNSYNCED).last();
-        LogStats { appended, unsynced_for, ..LogStats::default() }
+        LogStats { appended, ..LogStats::default() }
+    }
+
+    async fn sync(&self) -> Result<(), LogError> {
+        self.alive().await;
+        let mut contents = self.disk.contents();
+        contents.synced = contents.records.len();
+        contents.appended.fill(Duration::ZERO);
+        Ok(())
     }
 
     async fn close(&self) -> Result<(), LogError> {

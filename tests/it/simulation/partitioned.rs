@@ -472,7 +472,7 @@ async fn data_from_before_the_horizon_moves_despite_removals_and_a_power_cut() {
     wait(async || run.unsettled(written).await).await.unwrap();
 
     let new = cluster.add_site();
-    cluster.places()[&new].disk.report_unsynced();
+
     cluster.start(new).await;
     let id = cluster.running().pop().unwrap().id;
     let mut keys = 1..200;
@@ -487,6 +487,31 @@ async fn data_from_before_the_horizon_moves_despite_removals_and_a_power_cut() {
     wait(async || run.unsettled(written).await).await.unwrap();
     assert_eq!(connection.call(&[&["DBSIZE"]]).await.unwrap(), [(300 - keys.start).to_string()]);
     assert_eq!(world.all_quarantined(), BTreeSet::new());
+}
+
+/// Two of five nodes are a minority of the cluster, but a majority of a shard.
+#[tokio::test(start_paused = true)]
+async fn a_flush_is_acknowledged_only_if_it_reaches_every_shard() {
+    let world = World::new(3, TAIL);
+    let run = Run::new(&world, 3);
+    let cluster = &run.cluster;
+    for _ in 0..MIN_NODES {
+        cluster.start(cluster.add_site()).await;
+        wait(async || run.unready()).await.unwrap();
+    }
+    wait(async || run.unsettled_layout().await).await.unwrap();
+    let owners = run.layout().shards().values().next_back().unwrap().owners.clone();
+    for away in 0..3 {
+        let (few, most): (Vec<_>, Vec<_>) =
+            cluster.running().into_iter().partition(|it| owners[..away].contains(&it.id));
+        for (one, other) in few.iter().flat_map(|one| most.iter().map(|it| (one.site, it.site))) {
+            cluster.network.cut(&[(one, other), (other, one)]);
+        }
+        sleep(Duration::from_secs(20)).await;
+        let reply = Connection::open(cluster, &most[0]).call(&[&["FLUSHALL"]]).await;
+        assert_eq!(reply.is_ok(), away < 2, "{away} owners are away: {reply:?}");
+        run.change(LayoutChange::Pause).await;
+    }
 }
 
 /// Six seeds in a row have each kind of run.

@@ -287,7 +287,7 @@ impl PeerTransport for SimTransport {
         let work: Work<KeyState> = Arc::new(move |replica| {
             let copy = replica.read(
                 &target,
-                Caller { shard: call.shard, ..Caller::default() },
+                Caller { tenure: call.tenure, ..Caller::default() },
                 call.trace,
             );
             let copy = copy.map_err(|refused| PeerError::Rejected(refused.to_string()));
