@@ -5,7 +5,7 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -47,6 +47,8 @@ pub struct Keyspace {
     store: Arc<dyn Store>,
     /// The lock is held while a record of the partition changes.
     partitions: Box<[Mutex<PartitionState>]>,
+    /// Whether each has a record of a client. Moves ask often, and need no lock for it.
+    are_used: Box<[AtomicBool]>,
     /// The digest of each group of buckets. Every comparison in a partitioned cluster needs them.
     groups: [AtomicU64; GROUPS],
     /// See [`StoreStats::to_array`].
@@ -169,6 +171,7 @@ impl Keyspace {
         Self {
             store,
             partitions: (0..PARTITIONS).map(|_| Mutex::default()).collect(),
+            are_used: (0..PARTITIONS).map(|_| AtomicBool::new(false)).collect(),
             groups: [const { AtomicU64::new(0) }; _],
             stats: Default::default(),
             keys: Default::default(),
@@ -347,6 +350,11 @@ impl Keyspace {
         {
             let exists = |stats: StoreStats| u32::from(stats.memory_bytes > 0);
             *records = *records + exists(effect.after) - exists(effect.before);
+            if *records <= 1
+                && let Some(is_used) = self.are_used.get(hash.partition().index())
+            {
+                is_used.store(partition.records != [0; DATABASES as usize], Ordering::Release);
+            }
         }
         self.count(hash.partition(), key, &effect);
         drop(partition);
@@ -568,7 +576,7 @@ impl Keyspace {
     pub(crate) fn used(&self, partitions: &PartitionSet) -> PartitionSet {
         partitions
             .iter()
-            .filter(|it| self.partition(*it).lock().records != [0; DATABASES as usize])
+            .filter(|it| self.are_used.get(it.index()).is_some_and(|it| it.load(Ordering::Acquire)))
             .collect()
     }
 

@@ -94,12 +94,13 @@ impl PartitionSet {
 
     /// The numbers of the first and the last partition of each run of neighbours, in order.
     pub fn runs(&self) -> Vec<(u16, u16)> {
-        let mut runs = Runs::new();
-        for Partition(number) in self.iter() {
-            let before = runs.pop_if(|(_, last)| *last + 1 == number);
-            runs.push((before.map_or(number, |(first, _)| first), number));
+        // An edge differs from the partition before it. So runs begin and end at edges, in turn.
+        let (mut edges, mut carry) = (self.clone(), 0);
+        for word in edges.0.iter_mut() {
+            (*word, carry) = (*word ^ (*word << 1 | carry), *word >> 63);
         }
-        runs
+        let mut edges = edges.iter().map(|it| it.0).chain([1 << Partition::BITS]);
+        std::iter::from_fn(|| Some((edges.next()?, edges.next()? - 1))).collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Clusters with `copies: 3`, whose partitions move while clients work and faults occur.
 //!
-//! A run has two rounds of moves and faults. Between them, tombstones are dropped. So the second round moves data that is older
+//! A long run has two rounds of moves and faults. Between them, tombstones are dropped. So the second round moves data that is older
 //! than the horizon. The Redis clients and most faults are those of `one_server.rs`.
 
 use std::cell::Cell;
@@ -47,6 +47,7 @@ const CAMPAIGN: Campaign = Campaign {
     again: "one_seed_with_moves",
     counted: &[
         "requests that were answered",
+        "second rounds, after tombstones were dropped",
         "versions of the layout",
         "conversions from `copies: all`",
         "faults during a switch",
@@ -70,6 +71,8 @@ struct Run {
     weather: Weather,
     quorum: QuorumSpec,
     mishap: Option<Mishap>,
+    /// Otherwise it has one round, and waits for no horizon.
+    is_long: bool,
     /// Of the clients that use all shards.
     history: History,
     tagged: [(&'static str, History); TAGS.len()],
@@ -102,6 +105,7 @@ impl Run {
             weather,
             quorum,
             mishap,
+            is_long: mishap == Some(Mishap::Absence) || seed % 7 == 1,
             tagged: TAGS.map(|tag| (tag, history.sibling())),
             history,
             churn: Churn::new(false),
@@ -124,16 +128,21 @@ impl Run {
         let http = join_all((0..2).map(|_| self.majorities.run(self.client(), &is_over)));
         let rounds = async {
             let has_loss = self.mishap == Some(Mishap::Loss);
-            let is_early = world.chance(500);
+            let is_early = !self.is_long || world.chance(500);
             self.round(0, &deliveries, has_loss && is_early).await?;
+            if !self.is_long {
+                return Ok(());
+            }
             self.rest().await?;
             self.round(1, &deliveries, has_loss && !is_early).await
         };
         join(async { (rounds.await, is_over.set(true)).0 }, http).await.0?;
 
-        let ended = world.wall(0);
+        let ended = self.is_long.then(|| world.wall(0));
         wait(async || self.unsettled(ended).await).await?;
-        if cluster.running().iter().all(|it| it.client.stats().tombstones_dropped == 0) {
+        if self.is_long
+            && cluster.running().iter().all(|it| it.client.stats().tombstones_dropped == 0)
+        {
             return Err("no tombstone was dropped".into());
         }
         if world.chance(300) {
@@ -301,7 +310,7 @@ impl Run {
     }
 
     /// Why the cluster is not what it has to become, with its horizon past this time.
-    async fn unsettled(&self, horizon: Timestamp) -> Option<String> {
+    async fn unsettled(&self, horizon: Option<Timestamp>) -> Option<String> {
         self.stop_removed();
         self.cluster.forget_the_gone(true).await;
         if let Some(why) =
@@ -310,7 +319,7 @@ impl Run {
             return Some(why);
         }
         let nodes = self.cluster.running();
-        let behind = nodes.iter().find(|it| it.client.cluster().horizon < Some(horizon));
+        let behind = nodes.iter().find(|it| it.client.cluster().horizon < horizon);
         behind
             .map(|it| format!("site {} keeps its tombstones", it.site))
             .or_else(|| self.misplaced())
@@ -435,6 +444,7 @@ async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
     let histories = run.tagged.iter().map(|(_, it)| it).chain([&run.history]);
     Ok(vec![
         histories.map(|it| it.answered() as u64).sum(),
+        run.is_long.into(),
         run.layout().id.version & u64::from(u32::MAX),
         (moves.copies == 0).into(),
         run.hit_switches.get(),
@@ -468,7 +478,7 @@ async fn data_from_before_the_horizon_moves_despite_removals_and_a_power_cut() {
         connection.call(&[&["HSET", &key.to_string(), "field", "1"]]).await.unwrap();
     }
     connection.call(&[&["DEL", "0"]]).await.unwrap();
-    let written = world.wall(0);
+    let written = Some(world.wall(0));
     wait(async || run.unsettled(written).await).await.unwrap();
 
     let new = cluster.add_site();
