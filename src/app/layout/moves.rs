@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::shards::Shards;
 use crate::app::Keyspace;
@@ -85,12 +86,25 @@ impl Shards {
         self.catch_up_layout(node, theirs.layout.version).await.then_some(theirs)
     }
 
-    /// The same with all members. Afterwards the clock of this node is past theirs. Returns whether the home node and half of
-    /// the owners of each shard were among them. It tries again for that until the deadline. Cancel safe.
+    /// The same with all members, until the home node and half of the owners of each shard have answered. Returns whether that was
+    /// in time. Afterwards the clock of this node is past theirs. Cancel safe.
     pub(crate) async fn align_all(self: &Arc<Self>, step: Option<Step>, deadline: Instant) -> bool {
+        let ask = |id, at| async move {
+            sleep_until(at).await;
+            (id, self.align(id, step).await)
+        };
+        let (mut asked, mut answers, mut open) =
+            (BTreeSet::new(), BTreeMap::new(), FuturesUnordered::new());
         loop {
-            let members = self.reachable().into_iter().chain([self.root.mail.me]);
-            let answers = self.take_step(members.collect(), step).await;
+            for id in self.reachable().into_iter().chain([self.root.mail.me]) {
+                if asked.insert(id) {
+                    open.push(ask(id, Instant::now()));
+                }
+            }
+            let Ok(Some((id, answer))) = timeout_at(deadline, open.next()).await else {
+                return false;
+            };
+            answers.extend(answer.filter(|it| it.joined.is_some()).map(|it| (id, it)));
             let is_heard = |shard: &ShardId| {
                 let owners = self.owners_among(*shard, &answers);
                 owners.is_complete() && !owners.may_miss_home()
@@ -98,10 +112,8 @@ impl Shards {
             if self.layout().shards().keys().all(is_heard) {
                 return true;
             }
-            if Instant::now() + RETRY_AFTER >= deadline {
-                return false;
-            }
-            sleep(RETRY_AFTER).await;
+            // Its roles or its shards may change.
+            open.push(ask(id, Instant::now() + RETRY_AFTER));
         }
     }
 
@@ -339,9 +351,9 @@ impl Shards {
             self.copy(it, u64::MAX).await?;
         }
 
-        let drained = self.take_step(self.sources(it.from), Some(Step::Drain(it.from))).await;
+        let drained = self.take_step(self.sources(it.from), Step::Drain(it.from)).await;
         let sealed =
-            self.take_step(drained.into_keys().collect(), Some(Step::Seal(it.from, version))).await;
+            self.take_step(drained.into_keys().collect(), Step::Seal(it.from, version)).await;
         let handover = self.owners_among(it.from, &sealed);
         if !handover.is_complete() {
             return Err(format!(
@@ -369,10 +381,10 @@ impl Shards {
     async fn take_step(
         self: &Arc<Self>,
         owners: Vec<NodeId>,
-        step: Option<Step>,
+        step: Step,
     ) -> BTreeMap<NodeId, Aligned> {
         let answers =
-            join_all(owners.iter().map(|id| self.align(*id, step)).collect::<Vec<_>>()).await;
+            join_all(owners.iter().map(|id| self.align(*id, Some(step))).collect::<Vec<_>>()).await;
         owners
             .into_iter()
             .zip(answers)

@@ -230,7 +230,11 @@ impl WritePath {
         let shards = if is_for_all { self.shards.upgrade() } else { None };
         // A flush has to be later than the writes of the other home nodes.
         let is_latest = match &shards {
-            Some(shards) => Box::pin(shards.align_all(None, Instant::now())).await,
+            Some(shards) => {
+                let left = request.deadline.at.saturating_duration_since(Instant::now());
+                Box::pin(shards.align_all(None, Instant::now() + self.role.timeout.min(left / 2)))
+                    .await
+            }
             None => true,
         };
         let (quorum, read) = self.fetch(request, term).await?;
