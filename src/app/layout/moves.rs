@@ -276,6 +276,8 @@ impl Shards {
             self.root.replica.drop_tombstones().await;
         }
         if !self.has_copy(it) {
+            // Otherwise it would publish the events of expired keys again, as their next home node.
+            self.root.replica.end_due(|| false).await;
             // After the switch, the fence would keep old entries that a power cut has taken from coming again.
             let synced = timeout(SYNC_TIMEOUT, self.root.replica.log.sync()).await;
             synced.map_err(|_| "waits for its disk")?.map_err(|error| error.to_string())?;

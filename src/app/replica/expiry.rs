@@ -52,17 +52,22 @@ impl Replica {
             if self.store.due.lock().len() / 2 > clean_len.max(expiring).max(MIN_CLEANED_KEYS) {
                 clean_len = self.clean_queue().await;
             }
-            loop {
-                let ended = self.end_some(CHUNK_KEYS);
-                if ended.is_empty() {
-                    break;
-                }
-                let kept_ns = if is_short() { BRIEFLY_KEPT_NS } else { KEPT_NS };
-                for key in ended {
-                    self.free(key, kept_ns).await;
-                }
-                tokio::task::yield_now().await;
+            self.end_due(&is_short).await;
+        }
+    }
+
+    /// Ends or frees the keys whose turn has come.
+    pub(crate) async fn end_due(&self, is_short: impl Fn() -> bool) {
+        loop {
+            let ended = self.end_some(CHUNK_KEYS);
+            if ended.is_empty() {
+                break;
             }
+            let kept_ns = if is_short() { BRIEFLY_KEPT_NS } else { KEPT_NS };
+            for key in ended {
+                self.free(key, kept_ns).await;
+            }
+            tokio::task::yield_now().await;
         }
     }
 
