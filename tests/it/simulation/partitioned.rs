@@ -189,6 +189,10 @@ impl Run {
             let active = layout.nodes.values().filter(|it| it.state == NodeUse::Active).count();
             let present = cluster.sites().into_iter().filter(|it| !cluster.is_gone(*it)).count();
             if !layout.is_partitioned() {
+                if Instant::now() > end + ROUND {
+                    // A member has died for good, and the error says to forget it.
+                    cluster.forget_the_gone(true).await;
+                }
                 self.change(LayoutChange::Copies(COPIES)).await;
             } else if is_used_as(&layout, &node, NodeUse::Removed) {
                 self.change(LayoutChange::Add(node.id)).await;
