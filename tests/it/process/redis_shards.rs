@@ -85,7 +85,8 @@ fn redis_clients_use_a_partitioned_cluster_through_any_node() {
 fn check_slots(client: &mut Redis) {
     for (commands, expected) in [
         ("MSET a 1 b 2 {a}x 3;MGET {a}x c b a;EXISTS a b c a;MSET a 1 b", "OK;[3 nil 2 1];3;ERR"),
-        ("RENAME a b;MSETNX c 1 d 2;WATCH a b;COPY a {a}y", "CROSSSLOT;CROSSSLOT;CROSSSLOT;1"),
+        ("RENAME a b;MSETNX c 1 d 2;COPY a {a}y", "CROSSSLOT;CROSSSLOT;1"),
+        ("WATCH a b;MULTI;SET a 9;EXEC", "CROSSSLOT;OK;QUEUED;CROSSSLOT"),
         ("MULTI;SET c 1;DEL {a}y b;EXEC", "OK;QUEUED;QUEUED;[OK 2]"),
         ("MULTI;INCR a;INCR c;EXEC;GET a", "OK;QUEUED;QUEUED;CROSSSLOT;1"),
         ("WATCH a;MULTI;SET c 2;EXEC", "OK;OK;QUEUED;CROSSSLOT"),

@@ -25,6 +25,9 @@ pub(crate) struct Watched {
 }
 
 impl Watched {
+    /// A key that could not be read. It counts as changed.
+    pub(crate) const UNKNOWN: Self = Self { newest: Timestamp::ZERO, checksum: u64::MAX };
+
     /// What the key is now.
     pub(crate) fn of(data: &mut dyn Transaction, key: &Key) -> Self {
         let held = Self::held(data, key);

@@ -269,21 +269,27 @@ impl Session {
             self.reply.error(&CommandError::new("ERR WATCH inside MULTI is not allowed"));
             return Ok(());
         }
+
+        let mut keys = a[1..].iter().map(|name| self.key(name)).collect::<Result<Vec<_>, _>>()?;
+        keys.retain(|key| self.watched.get(key).is_none_or(|it| *it == Watched::UNKNOWN));
+        if self.watched.len() + keys.len() > MAX_WATCHED {
+            return Err(format!("ERR a client can watch at most {MAX_WATCHED} keys").into());
+        }
+        self.check_room(keys.iter().map(|key| held_bytes(key.stored())).sum())?;
+        // `WATCH` cannot fail like this in Redis, so a client may not look at its reply. Its transaction must not run unguarded.
+        self.watched.extend(keys.iter().map(|key| (key.clone(), Watched::UNKNOWN)));
         if self.services.api.layout().is_partitioned()
             && let Scope::Refused(crossing) = Scope::of_keys(a[1..].to_vec(), false)
         {
             return Err(crossing.into());
         }
-        let mut keys = a[1..].iter().map(|name| self.key(name)).collect::<Result<Vec<_>, _>>()?;
-        keys.retain(|key| !self.watched.contains_key(key));
-        if self.watched.len() + keys.len() > MAX_WATCHED {
-            return Err(format!("ERR a client can watch at most {MAX_WATCHED} keys").into());
-        }
-        self.check_room(keys.iter().map(|key| held_bytes(key.stored())).sum())?;
         let looking = Arc::new(ReadWatchedKeys(keys.clone()));
         let answer = self.services.run(looking, self.reads_locally).await?;
         let mut states = answer.reply;
         if states.try_get_u8() == Ok(REFUSED) {
+            for key in &keys {
+                self.watched.remove(key);
+            }
             return Err(String::from_utf8_lossy(&states).into_owned().into());
         }
         for key in keys {

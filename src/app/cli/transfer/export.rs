@@ -54,7 +54,7 @@ pub(crate) async fn export(
         .into());
     }
     let broken = || {
-        RunError::Command("the export broke off, and its output is incomplete; run it again, or see the log of the node".into())
+        RunError::Command("the export broke off, and its output is incomplete; the log messages of the node say why".into())
     };
     let (mut session, body) = (
         Session::new(&args.nodes, inputs)?,
