@@ -109,7 +109,9 @@ impl Shards {
                 let owners = self.owners_among(*shard, &answers);
                 owners.is_complete() && !owners.may_miss_home()
             };
-            if self.layout().shards().keys().all(is_heard) {
+            // A new shard gets all that from the old ones, when it catches up.
+            let layout = self.layout();
+            if layout.shards().keys().all(|id| is_heard(id) || layout.kept_by(*id).is_empty()) {
                 return true;
             }
             // Its roles or its shards may change.
