@@ -135,6 +135,7 @@ redis: ## Redis clients and frameworks against a node, random commands beside re
 	$(BUILD)
 	tests/redis/clients/run
 	tests/redis/clients/sentinel
+	examples/demo.py target/debug/lally < /dev/null
 	tests/redis/differential
 	tests/redis/migration
 
@@ -186,7 +187,7 @@ damage: ## Damage a log of 64 KiB in every byte and bit
 golden: ## Write a log and an exchange of the present formats into tests/golden
 	LALLY_TEST_GOLDEN=$(CURDIR)/tests/golden $(CARGO) test --test it -- --include-ignored --nocapture a_golden_log_is_written recorded_exchange
 
-# Needs strace. See docs/durability.md. LALLY_SYSCALLS_ONLY picks runs by a text in their line.
+# Needs strace. See docs/testing.md. LALLY_SYSCALLS_ONLY picks runs by a text in their line.
 .PHONY: syscalls
 syscalls: ## Make every system call on the data directory fail, or kill the node
 	LALLY_SYSCALLS=all LALLY_SYSCALLS_RESULT=$(RESULTS)/syscalls.md \
@@ -246,6 +247,12 @@ scaling: ## Nine nodes with three copies: capacity, CPU time, moves under load, 
 	$(CARGO) build --profile dist
 	benches/scaling.py --out $(RESULTS)/scaling.md $(OPTIONS)
 
+# Needs redis-benchmark, and valkey-server from conda-forge.
+.PHONY: versus
+versus: ## Failover, speed and memory beside Valkey with Sentinel, with the plot of the README
+	$(CARGO) build --profile dist
+	benches/versus.py --out $(RESULTS)/versus.md $(OPTIONS)
+
 .PHONY: paths
 paths: ## How long each path of a request takes
 	$(CARGO) bench --features benches --bench paths
@@ -255,7 +262,7 @@ paths: ## How long each path of a request takes
 compare: ## Compare the instructions that each path takes with revision BASE (main)
 	benches/compare.py --base $(or $(BASE),main) $(OPTIONS)
 
-# Needs root and iproute2. See docs/faults.md.
+# Needs root and iproute2. See docs/testing.md.
 .PHONY: faults
 faults: ## Five nodes on a failing network: RUNS (10) of SECONDS (60)
 	LALLY_NET_RUNS=$(RUNS) LALLY_NET_SECONDS=$(SECONDS) \
@@ -366,6 +373,12 @@ dataset-files: ## Debian's unicode-data and iso-codes, installed or unpacked
 	apt-get download -qq unicode-data iso-codes; \
 	for package in *.deb; do dpkg-deb -x "$$package" .; done; \
 	cd ../..; have target/dataset
+
+# Needs python3.
+.PHONY: demo
+demo: ## Three nodes with a job queue: kills the home node, and shows that no job is lost
+	$(CARGO) build --release
+	examples/demo.py target/release/lally
 
 .PHONY: cluster
 cluster: ## Three nodes on this machine, until Ctrl-C

@@ -96,9 +96,9 @@ class Process:
 
 
 class Redis(Process):
-    def __init__(self, stack, primary=None):
+    def __init__(self, stack, primary=None, program="redis-server"):
         super().__init__(stack)
-        self.argv = ["redis-server", "--port", str(self.port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "yes"]
+        self.argv = [program, "--port", str(self.port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "yes"]
         self.argv += ["--repl-diskless-sync-delay", "0"]
         self.argv += ["--replicaof", "127.0.0.1", str(primary.port)] if primary else []
         self.start()
@@ -137,9 +137,9 @@ def start_nodes(stack, arguments, count, options=()):
     return [first, *(Node(stack, arguments.lally, options, first) for _ in range(count - 1))]
 
 
-def start_redis(stack, count):
-    primary = Redis(stack)
-    return [primary, *(Redis(stack, primary) for _ in range(count - 1))]
+def start_redis(stack, count, program="redis-server"):
+    primary = Redis(stack, program=program)
+    return [primary, *(Redis(stack, primary, program) for _ in range(count - 1))]
 
 
 def load(port, words, pipeline, requests, keys=10_000):

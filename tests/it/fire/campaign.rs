@@ -239,7 +239,7 @@ pub fn report(title: &str, tallies: &[(Kind, Policy, Tally)], took: Duration) ->
     let redis = Redis::version().map(|version| format!(", redis-server {version}"));
     let mut out = format!(
         "# {title}, {}\n\nRevision {}, {}{}, {} cores, {} s. What is done and what is \
-         counted: [docs/durability.md](../durability.md#kills-and-power-cuts).\n\n\
+         counted: [docs/testing.md](../testing.md#kills-and-power-cuts).\n\n\
          | server | policy | failures | compactions | acknowledged | lost | oldest lost | \
          lost writes span | after a stop | no prefix | wrong |\n\
          |---|---|---|---|---|---|---|---|---|---|---|\n",

@@ -98,7 +98,7 @@ fn report(table: &str, took: Duration) -> String {
     format!(
         "# Kills during joins and deliveries, {}\n\nRevision {}, {}, {} cores, {} s. \
          What is done and what is counted: \
-         [docs/durability.md](../durability.md#kills-and-power-cuts).\n\n{table}",
+         [docs/testing.md](../testing.md#kills-and-power-cuts).\n\n{table}",
         results::date(),
         results::revision(),
         results::build(),

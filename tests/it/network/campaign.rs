@@ -208,7 +208,7 @@ fn report(outcomes: &[Outcome], time: Duration) -> String {
     let mut out = format!(
         "# Faults, {date}\n\nRevision {}, {}, {} cores. {} runs of {} s of faults with {NODES} \
          nodes and {} clients: {total} operations, {broken} runs with a broken promise. What is done \
-         and what is checked: [docs/faults.md](../faults.md).\n\n\
+         and what is checked: [docs/testing.md](../testing.md#a-failing-network).\n\n\
          | seed | operations | ok | refused | unknown | faults | slowest answer (ms) | equal after (ms) \
          | verdict |\n|---|---|---|---|---|---|---|---|---|\n",
         results::revision(),

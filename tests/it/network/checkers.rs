@@ -1,7 +1,7 @@
 //! What must be true of a history and of what the nodes hold in the end. Each checker is a plain
 //! function that returns what it objects to; each has a test that it objects to a fabricated history.
 //!
-//! Where the README promises less, a checker asks for less, and says so here:
+//! Where `docs/promises.md` promises less, a checker asks for less, and says so here:
 //! - A write with a quorum of one is on one node when it is acknowledged. If that node loses its
 //!   disk, the write may be gone; nothing is asked of such writes.
 //! - A node that is paused, not running or unplugged from its clients cannot answer them in time.

@@ -54,11 +54,7 @@ fn run_campaign(block: &str) -> Result<(), String> {
 #[ignore = "repeats campaigns and needs root; run by make test-long"]
 fn the_campaigns_of_the_documents_run() {
     let _alone = Turn::alone();
-    for (document, begins) in [
-        ("docs/durability.md", SYSCALLS),
-        ("docs/faults.md", FAULTS),
-        ("docs/simulation.md", SIMULATION),
-    ] {
-        run_campaign(&block(document, begins)).unwrap();
+    for begins in [SYSCALLS, FAULTS, SIMULATION] {
+        run_campaign(&block("docs/testing.md", begins)).unwrap();
     }
 }

@@ -1,7 +1,7 @@
 //! What the README and the API reference tell people to type does what they say.
 //!
 //! The blocks of the README are pasted into two terminals, in order and without a pause. The test waits only where the
-//! README tells its reader to. It replaces ports, `/tmp` and the build, and makes benchmarks short. Needs `curl` and
+//! README tells its reader to. It replaces ports, `/tmp` and the build. Needs `curl` and
 //! `redis-cli`.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::documents::blocks_of;
 use super::node::{Node, Setup, with_free_ports};
 use super::shape::shape;
-use super::terminal::{SHORT_BENCH, Terminal};
+use super::terminal::Terminal;
 
 const README: &str = include_str!("../../../README.md");
 const API: &str = include_str!("../../../docs/api.md");
@@ -21,23 +21,18 @@ const BACKUP: &str = include_str!("../../../docs/backup.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 
 /// The blocks of commands in the README, in order: a part of each, and what it must print.
-const PASTED: [(&str, &[&str]); 12] = [
+const PASTED: [(&str, &[&str]); 7] = [
     ("cargo run", &["Redis listening"]),
-    ("/add", &[r#""value":"hello""#]),
-    ("redis-cli get", &["hello\n"]),
+    (NOT_RUN[0], &[]),
+    (NOT_RUN[1], &[]),
+    ("redis-cli set", &["OK\n", r#""value":"hello""#]),
     ("export PATH", &["hello", "stored at", "removed", "ready"]),
-    // Not run, since it runs this test.
-    (TESTS, &[]),
-    ("--seed-node", &[r#""value":"v""#, r#""required":2"#, "}1\n", "alive"]),
+    ("--seed-node", &[r#""value":"1""#, r#""required":2"#, "}1\n", "alive"]),
     ("kill", &[]),
-    ("lally config", &["http_port"]),
-    ("lally bench", &["0 partial, 0 errors"]),
-    ("lally backup", &[]),
-    ("--replay-log", &["log replayed"]),
-    ("lally log", &[]),
 ];
 
-const TESTS: &str = "cargo test";
+/// The first one runs this test, and `make redis` runs the demo.
+const NOT_RUN: [&str; 2] = ["cargo test", "make demo"];
 
 /// The lines of a document that begin like this, without comments.
 fn lines<'a>(document: &'a str, begins: &'a str) -> impl Iterator<Item = &'a str> {
@@ -158,9 +153,7 @@ fn every_block_of_the_readme_works_in_order_and_at_the_speed_of_pasting() {
     let is_port =
         |word: &&str| matches!(word.parse(), Ok(3_000..3_010 | 6_379..6_390 | 50_071..50_100));
     let ports: Vec<_> = words.filter(is_port).collect::<BTreeSet<_>>().into_iter().collect();
-    let text = with_free_ports(&text, &ports)
-        .replace("/tmp/", "./tmp/")
-        .replace("\nlally bench", &format!("\nlally bench {SHORT_BENCH}"));
+    let text = with_free_ports(&text, &ports).replace("/tmp/", "./tmp/");
     let (defaults, readme) = text.split_once('\n').unwrap();
     let open = || {
         let mut terminal = Terminal::open(dir.path());
@@ -180,13 +173,10 @@ fn every_block_of_the_readme_works_in_order_and_at_the_speed_of_pasting() {
         }
         let entry = expected.next().filter(|(part, _)| text.contains(part));
         let (part, prints) = entry.unwrap_or_else(|| panic!("add this block to PASTED:\n{text}"));
-        printed = if *part == TESTS {
+        printed = if NOT_RUN.contains(part) {
             continue;
-        } else if let Some(rest) = text.strip_prefix("cargo run --release") {
-            first.interrupt();
-            first = open();
-            let flags = rest.strip_prefix(" --").unwrap_or(rest);
-            first.start(&format!("target/release/lally{flags}"), " INFO ready")
+        } else if text.starts_with("cargo run --release ") {
+            first.start("target/release/lally\n", " INFO ready")
         } else {
             second.paste(text)
         };

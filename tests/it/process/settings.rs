@@ -162,7 +162,6 @@ fn a_reader_that_has_seen_enough_is_no_failure_and_a_full_disk_is_one() {
 #[test]
 fn the_commands_of_the_documents_do_what_they_say() {
     let documents = [
-        include_str!("../../../README.md"),
         include_str!("../../../docs/commands.md"),
         include_str!("../../../docs/configuration.md"),
         include_str!("../../../docs/operations.md"),
@@ -182,5 +181,5 @@ fn the_commands_of_the_documents_do_what_they_say() {
         assert!(!done.stdout.is_empty() || setup.dir().read_dir().unwrap().count() == 2, "{line}");
         ran += 1;
     }
-    assert!(ran >= 12, "{ran}");
+    assert!(ran >= 10, "{ran}");
 }

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::node::BINARY;
 use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{PATIENCE, eventually};
 
 /// Options that make `lally bench` end at once.
 pub const SHORT_BENCH: &str = "--duration 200ms --warmup 0s --keys 100 --connections 4";
@@ -69,15 +69,6 @@ impl Terminal {
         let before = self.read("err").len();
         self.send(&format!("exec {command}"));
         self.wait_for(command, "err", before, logged)
-    }
-
-    /// Presses Ctrl-C, and waits until the command in the foreground has ended.
-    pub fn interrupt(&mut self) {
-        self.signal("INT");
-        drop(self.shell.stdin.take());
-        eventually("the command ends", PATIENCE, || {
-            is(self.shell.try_wait().unwrap().is_some(), self.read("err"))
-        });
     }
 
     fn send(&mut self, text: &str) {

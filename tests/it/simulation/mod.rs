@@ -1,6 +1,6 @@
 //! Whole nodes in one process, on a simulated network, clock and disk, driven by one seed.
 //!
-//! What is simulated and what is checked: `docs/simulation.md`.
+//! What is simulated and what is checked: `docs/testing.md`.
 
 mod campaign;
 mod checks;

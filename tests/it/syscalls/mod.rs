@@ -15,7 +15,7 @@
 //!
 //! [`calls`] reads traces, [`workload`] is what the client does and knows, [`scenes`] are the starts
 //! (first, after a crash, with `--fresh`, with `--replay-log`) and runs them, [`sweep`] goes through all of
-//! it and writes the result. `make syscalls` is the full size; `docs/durability.md` says it for readers.
+//! it and writes the result. `make syscalls` is the full size; `docs/testing.md` says it for readers.
 //!
 //! Not here: a write that returns fewer bytes than it was given. `strace` cannot make one (`retval=`
 //! skips the call: bytes that the node believes written would be nowhere). Disks that are really full

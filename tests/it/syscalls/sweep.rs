@@ -216,7 +216,7 @@ fn report(targets: &[Target], results: &Results, unreached: &[String], jobs: usi
         "# Every system call, {}\n\nRevision {}, {}, {} cores, {}. {} calls of {} traced \
          scripts; {jobs} runs with one injury each: {} broke a promise, {} hit another call than \
          was aimed at, {} calls could not be singled out. What is done and what may come of \
-         it: [docs/durability.md](../durability.md#every-system-call).\n\n",
+         it: [docs/testing.md](../testing.md#every-system-call).\n\n",
         results::date(),
         results::revision(),
         results::build(),
