@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::domain::NodeId;
 use crate::domain::layout::{Layout, MoveId, NodeReport};
 
+/// The most copies of a key in a partitioned cluster.
+pub const MAX_COPIES: u8 = 9;
+
 /// Shows and changes the layout. Any node takes the calls. Each returns within ten seconds, and is cancel safe: a change happens
 /// as a whole or not at all.
 #[async_trait]

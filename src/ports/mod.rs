@@ -42,7 +42,9 @@ pub use command::{Command, CommandResult, HookReport, Lookups, Refusal, WriteCon
 pub use consensus::{Consensus, ConsensusError, ConsensusHost};
 pub use detector::{FailureDetector, LivenessChange};
 pub use hook::{CallerHooks, DeliveryStats, Effect, Hook, OpKind, Operation, Origin, Veto};
-pub use layout::{LayoutApi, LayoutChange, LayoutError, LayoutStatus, NodeLayoutStatus};
+pub use layout::{
+    LayoutApi, LayoutChange, LayoutError, LayoutStatus, MAX_COPIES, NodeLayoutStatus,
+};
 pub use log::{
     BackupStream, Compacted, LogError, LogRecord, LogStats, OpLog, ReplayVisitor, Replayed,
     SnapshotEntries, SnapshotSource, SyncTimes,

@@ -14,7 +14,7 @@ pub(crate) mod protocol;
 pub(crate) mod scripts;
 pub(crate) mod server;
 
-pub use commands::permissions::can_deny;
+pub use commands::table::can_deny;
+pub use server::programs::RedisPrograms;
 pub use server::server::{Listeners, RedisSecurity, serve, serve_stream};
-pub use server::shared::RedisPrograms;
 pub use server::unix_socket::UnixSocket;

@@ -17,16 +17,34 @@ use crate::adapters::clients::reply_budget::{Reservation, UNCOUNTED_BYTES};
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::parser::Argument;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::adapters::resp::server::shared::{Shared, encode_texts};
+use crate::adapters::resp::protocol::texts::{decode_partitions, encode_partitions, encode_texts};
+use crate::adapters::resp::server::shared::Shared;
 use crate::domain::layout::PartitionSet;
-use crate::domain::{Access, Key, Role};
+use crate::domain::{Access, Key, Partition, Role, slot};
 use crate::ports::{Program, ProgramAnswer, Reach, Transaction, Verdict};
 
 use super::command::{Command, Flags};
 use super::context::Context;
 use super::databases;
 use super::report::{Report, Reporter, Tracks};
+use super::scope::{Crossing, Scope};
 use super::watched::{Watched, WatchedKeys};
+
+/// A transaction of these commands may be divided.
+const CACHE_WRITES: [&str; 12] = [
+    "set",
+    "setex",
+    "psetex",
+    "setnx",
+    "mset",
+    "del",
+    "unlink",
+    "expire",
+    "pexpire",
+    "expireat",
+    "pexpireat",
+    "persist",
+];
 
 /// The first byte, so that another form can be told apart.
 const FORM: u8 = 1;
@@ -203,6 +221,68 @@ impl Batch {
         report.encode(&mut answer);
         answer.resize(answer.len() + self.commands.len(), outcome);
         Some(answer)
+    }
+
+    /// The scope of one of its commands.
+    pub(crate) fn scope_of(&self, command: &Command, range: &Range<usize>) -> Scope<'_> {
+        if command.keys.first > 0 && !command.keys.may_be_several() {
+            let key = self.arguments_of(range).nth(command.keys.first);
+            return key.map_or(Scope::NoKeys, |key| Scope::Slot(slot(key), key));
+        }
+        command.scope(&self.arguments_of(range).collect::<Vec<_>>())
+    }
+
+    /// The scope of all commands together, and of the watched keys.
+    pub(crate) fn transaction_scope(&self) -> Scope<'_> {
+        let mut keys: Vec<_> =
+            self.watched.iter().flat_map(WatchedKeys::keys).map(Key::as_bytes).collect();
+        let (mut is_divisible, mut on_all_nodes) = (keys.is_empty(), Vec::new());
+        for (command, range) in &self.commands {
+            is_divisible = is_divisible && CACHE_WRITES.contains(&command.name);
+            match self.scope_of(command, range) {
+                Scope::NoKeys => {}
+                Scope::AllNodes => on_all_nodes.push(command.name),
+                Scope::Listing => return Scope::Refused(Crossing::Command(command.name)),
+                Scope::Slot(_, key) => keys.push(key),
+                Scope::Divisible(more) => keys.extend(more),
+                refused @ Scope::Refused(_) => return refused,
+            }
+        }
+        // `SCRIPT` only sends a message, which any shard can do.
+        match on_all_nodes.into_iter().find(|name| keys.is_empty() || *name != "script") {
+            Some(_) if keys.is_empty() => Scope::AllNodes,
+            Some(name) => Scope::Refused(Crossing::Command(name)),
+            None => Scope::of_keys(keys, is_divisible),
+        }
+    }
+
+    /// The scope of the transaction, or those of the first commands that can have one reach. The others have to run later.
+    pub(super) fn scopes(&self) -> Vec<Scope<'_>> {
+        if self.watched.is_some() {
+            return vec![self.transaction_scope()];
+        }
+        let mut all =
+            self.commands.iter().map(|(command, range)| self.scope_of(command, range)).peekable();
+        let is_on_all_nodes = all.peek() == Some(&Scope::AllNodes);
+        all.take_while(|it| (*it == Scope::AllNodes) == is_on_all_nodes).collect()
+    }
+
+    pub(super) fn find_reach(&self) -> Reach {
+        let mut used = PartitionSet::default();
+        for scope in self.scopes() {
+            match scope {
+                Scope::NoKeys | Scope::Refused(_) => {}
+                Scope::AllNodes => return Reach::AllNodes,
+                Scope::Listing => {
+                    used = used.union(self.listed.as_ref().unwrap_or(&PartitionSet::all()));
+                }
+                Scope::Slot(slot, _) => used.insert(Partition::of_slot(slot)),
+                Scope::Divisible(keys) => {
+                    keys.into_iter().map(Partition::of).for_each(|it| used.insert(it));
+                }
+            }
+        }
+        if used.is_empty() { Reach::NoKeys } else { Reach::Keys(used) }
     }
 }
 
@@ -417,21 +497,6 @@ pub(crate) fn decode(server: &Arc<Shared>, bytes: &Bytes) -> Option<Batch> {
     rest.is_empty().then_some(batch)
 }
 
-/// Writes the number of runs, and the first and the last partition of each.
-pub(crate) fn encode_partitions(partitions: &PartitionSet, out: &mut Vec<u8>) {
-    let runs = partitions.runs();
-    out.put_u16(u16::try_from(runs.len()).unwrap_or(u16::MAX));
-    for (first, last) in runs {
-        out.put_u16(first);
-        out.put_u16(last);
-    }
-}
-
-pub(crate) fn decode_partitions(rest: &mut &[u8]) -> Option<PartitionSet> {
-    let mut next = || rest.try_get_u16().ok();
-    (0..next()?).map(|_| next().zip(next())).collect::<Option<Vec<_>>>()?.try_into().ok()
-}
-
 pub(super) fn encode_access(access: &Access, out: &mut Vec<u8>) {
     out.put_u8(access.role() as u8);
     for texts in [access.prefixes(), access.denied()] {
@@ -476,6 +541,7 @@ pub(crate) fn counted_as(outcome: u8) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapters::resp::RedisPrograms;
     use crate::domain::Timestamp;
     use proptest::prelude::{ProptestConfig, any, prop_assert, proptest};
 
@@ -489,7 +555,7 @@ mod tests {
             tracks: Tracks { reads: true, writes: false },
             access,
         };
-        let mut batch = Batch::new(Arc::default(), caller, "seta1get".into());
+        let mut batch = Batch::new(RedisPrograms::default().0, caller, "seta1get".into());
         batch.push(Command::find(b"set").unwrap(), vec![0..3, 3..4, 4..5]);
         batch.push(Command::find(b"get").unwrap(), vec![5..8, 3..4]);
         let seen = Watched { newest: Timestamp::from_nanos(7), checksum: 9 };
@@ -499,7 +565,7 @@ mod tests {
 
     #[test]
     fn a_batch_survives_its_way_to_another_node() {
-        let (sent, server) = (batch(), Arc::default());
+        let (sent, server) = (batch(), RedisPrograms::default().0);
         let received = decode(&server, &sent.encode()).unwrap();
         assert_eq!((&received.caller, &received.watched), (&sent.caller, &sent.watched));
         assert_eq!(received.encode(), sent.encode());
@@ -513,7 +579,7 @@ mod tests {
         fn bytes_that_are_no_batch_are_refused(
             place in any::<proptest::sample::Index>(), byte in any::<u8>(), len in any::<proptest::sample::Index>(),
         ) {
-            let (server, mut bytes) = (Arc::default(), batch().encode().to_vec());
+            let (server, mut bytes) = (RedisPrograms::default().0, batch().encode().to_vec());
             let len = len.index(bytes.len());
             prop_assert!(decode(&server, &Bytes::copy_from_slice(&bytes[..len])).is_none());
             let place = place.index(bytes.len());

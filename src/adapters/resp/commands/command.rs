@@ -1,18 +1,12 @@
 //! `Command`: what is known of a command. The dispatcher, access control, `COMMAND` and the documentation use it.
 
-use std::collections::HashMap;
-use std::sync::LazyLock;
-
-use rapidhash::fast::RandomState;
-
 use crate::adapters::clients::metrics::ClientCall;
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::domain::OpKind;
 
-use super::context::{Context, Done};
-use super::refused::REFUSED_COMMANDS;
+use super::context::{Context, Done, is};
+use super::scope::Scope;
 use super::streams::reads::Read;
-use super::table::COMMANDS;
 
 /// Properties of commands. Redis has the same, with other names.
 pub(crate) struct Flags;
@@ -195,22 +189,7 @@ pub(crate) struct Command {
     pub(crate) summary: &'static str,
 }
 
-static BY_NAME: LazyLock<HashMap<&'static [u8], &'static Command, RandomState>> =
-    LazyLock::new(|| {
-        let all = COMMANDS.iter().chain(REFUSED_COMMANDS.iter());
-        all.map(|command| (command.name.as_bytes(), command)).collect()
-    });
-
 impl Command {
-    /// The command with this name, in capitals or not.
-    pub(crate) fn find(name: &[u8]) -> Option<&'static Self> {
-        let mut lower = [0; 24];
-        let lower = lower.get_mut(..name.len())?;
-        lower.copy_from_slice(name);
-        lower.make_ascii_lowercase();
-        BY_NAME.get(&*lower).copied()
-    }
-
     pub(crate) const fn has(&self, flag: u32) -> bool {
         self.flags & flag != 0
     }
@@ -235,6 +214,20 @@ impl Command {
     /// Whether it can get `CROSSSLOT`, outside of transactions and scripts.
     pub(crate) const fn may_cross_slots(&self) -> bool {
         self.has(Flags::FINDS_KEYS) || (self.keys.may_be_several() && !self.has(Flags::DIVISIBLE))
+    }
+
+    /// The keys that it uses with these arguments.
+    pub(super) fn scope<'a>(&self, arguments: &[&'a [u8]]) -> Scope<'a> {
+        let lacks_value = self.keys.step == 2 && arguments.len().is_multiple_of(2);
+        let changes =
+            || ["load", "flush", "delete", "restore"].iter().any(|it| is(arguments[1], it));
+        match self.name {
+            _ if lacks_value || check_arity(self, arguments.len()).is_err() => Scope::NoKeys,
+            "script" | "function" if changes() => Scope::AllNodes,
+            "flushdb" | "flushall" => Scope::AllNodes,
+            _ if self.concerns_all_keys() => Scope::Listing,
+            _ => Scope::of_keys(self.keys.of(arguments), self.has(Flags::DIVISIBLE)),
+        }
     }
 
     /// Whether it lists, counts or removes the keys of a database.
@@ -293,9 +286,21 @@ impl Command {
     }
 }
 
+pub(crate) fn check_arity(command: &Command, arguments: usize) -> Done {
+    let wanted = usize::from(command.arity.unsigned_abs());
+    let is_right = if command.arity < 0 { arguments >= wanted } else { arguments == wanted };
+    if is_right {
+        return Ok(());
+    }
+    let name = command.name;
+    Err(format!("ERR wrong number of arguments for '{name}' command").into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapters::resp::commands::refused::REFUSED_COMMANDS;
+    use crate::adapters::resp::commands::table::COMMANDS;
 
     #[test]
     fn each_command_is_found_by_its_name() {

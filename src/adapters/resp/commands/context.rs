@@ -7,14 +7,12 @@ use crate::adapters::resp::protocol::numbers::{parse_float, parse_integer};
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::Shared;
 use crate::domain::data::Hash;
-use crate::domain::{Access, Collection, Key, KeyType, OpKind, Record};
+use crate::domain::{Access, Collection, Key, KeyType, Record, slot};
 use crate::ports::Transaction;
 
-use super::command::{Command, Flags, Run};
-use super::permissions::check_access;
+use super::databases;
 use super::report::Reporter;
-use super::scope::Scope;
-use super::{databases, general};
+use super::scope::{Crossing, Scope};
 
 pub(crate) type Done = Result<(), CommandError>;
 
@@ -66,58 +64,6 @@ impl<'a> Context<'a> {
             scope: None,
             uncounted: Cell::new(None),
         }
-    }
-
-    /// Carries out a command and writes its reply, which may be an error.
-    pub(crate) fn execute(&mut self, command: &Command, arguments: &[&[u8]]) -> Done {
-        let begun = self.reply.bytes.len();
-        let call = self.begin_command(command, arguments);
-        self.lacked_room = false;
-        self.counts_reads = command.has(Flags::READS)
-            || (command.has(Flags::READS_FIRST) && command.group == "string");
-        // A command that fails has written nothing. Scripts decide that themselves.
-        let can_be_undone = command.has(Flags::WRITES) && command.group != "scripting";
-        if can_be_undone {
-            self.data.begin();
-        }
-        let result = self.check(command, arguments).and_then(|()| match command.run {
-            Run::Data(run) if call.by_script.is_some() => {
-                self.check_called(command).and_then(|()| run(self, arguments))
-            }
-            Run::Data(run) => run(self, arguments),
-            Run::Session(call) => general::run_session_call(self, call, arguments),
-            Run::Refused(reason) => Err(refused(command.name, reason)),
-        });
-        // A script can also fail because one of its commands has lacked room.
-        self.lacked_room = !self.reply.reserve(0) || (self.lacked_room && result.is_err());
-        let fits = self.reply.refused.map_or(Ok(()), |no_room| Err(no_room.into()));
-        let result = self.data.check_writes().map_err(CommandError::from).and(fits).and(result);
-        if can_be_undone {
-            self.data.end(result.is_ok());
-        }
-        if let Err(error) = &result {
-            self.reply.truncate(begun);
-            self.reply.error(error);
-        }
-        self.end_command(command, arguments, call, begun);
-        result
-    }
-
-    fn check(&mut self, command: &Command, arguments: &[&[u8]]) -> Done {
-        check_arity(command, arguments.len())?;
-        check_access(self.access, command, arguments)?;
-        if self.data.has_hooks() {
-            for name in command.read_keys(arguments) {
-                self.data.declare(OpKind::Get, &self.key(name)?)?;
-            }
-            if let Some(kind) = command.declared_write() {
-                self.data.declare(kind, &self.key(arguments[1])?)?;
-            }
-        }
-        if command.has(Flags::GROWS) {
-            self.data.check_room()?;
-        }
-        Ok(())
     }
 
     /// The key with this name in the present database.
@@ -247,16 +193,42 @@ impl<'a> Context<'a> {
     pub(crate) fn now_ms(&self) -> i64 {
         self.data.now().as_millis()
     }
-}
 
-pub(crate) fn check_arity(command: &Command, arguments: usize) -> Done {
-    let wanted = usize::from(command.arity.unsigned_abs());
-    let is_right = if command.arity < 0 { arguments >= wanted } else { arguments == wanted };
-    if is_right {
-        return Ok(());
+    /// Begins a command or a transaction that has to keep within this scope.
+    pub(super) fn enter(&mut self, name: &'static str, scope: Scope<'a>) -> Done {
+        self.uncounted.set((!self.is_waiting).then_some(name));
+        if let Scope::Refused(crossing) = scope {
+            (self.scope, self.lacked_room) = (None, false);
+            return self.cross(crossing);
+        }
+        self.scope = Some(scope);
+        Ok(())
     }
-    let name = command.name;
-    Err(format!("ERR wrong number of arguments for '{name}' command").into())
+
+    /// Fails if the key with this name is outside of the scope.
+    #[inline]
+    pub(super) fn check_slot(&self, name: &[u8], key: &Key) -> Done {
+        let Some(scope) = &self.scope else { return Ok(()) };
+        let found = slot(key.as_bytes());
+        match scope {
+            Scope::Slot(own, _) if *own == found => Ok(()),
+            Scope::Slot(_, first) => self.cross(Crossing::Keys(first, name)),
+            // These commands declare all their keys. The slots differ if a name begins with the prefix of a database.
+            Scope::Divisible(_) if slot(name) == found => Ok(()),
+            _ => self.cross(Crossing::Undeclared(name)),
+        }
+    }
+
+    #[cold]
+    pub(super) fn cross(&self, crossing: Crossing<'_>) -> Done {
+        if self.data.is_partitioned() {
+            return Err(crossing.into());
+        }
+        if let Some(name) = self.uncounted.take() {
+            self.server.crossings.count(name, crossing);
+        }
+        Ok(())
+    }
 }
 
 pub(crate) fn refused(name: &str, reason: &str) -> CommandError {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::adapters::resp::RedisPrograms;
 use crate::app::fixture::{Fixture, TestNode};
 use crate::domain::Access;
 use crate::domain::data::work;
@@ -35,7 +36,7 @@ async fn run(node: &TestNode, commands: impl IntoIterator<Item = String>) -> u64
         tracks: <_>::default(),
         access: Access::EVERYTHING,
     };
-    let mut batch = Batch::new(Arc::default(), caller, text.clone().into());
+    let mut batch = Batch::new(RedisPrograms::default().0, caller, text.clone().into());
     let place = |word: &str| word.as_ptr().addr() - text.as_ptr().addr();
     for line in text.lines() {
         let words = line.split(' ').map(|word| place(word)..place(word) + word.len());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::adapters::resp::scripts::engine::Call;
+use crate::adapters::resp::scripts::calls::Call;
 use crate::adapters::resp::scripts::library::{Catalog, Library};
 use crate::adapters::transfer::rdb::writer::libraries_payload;
 use crate::domain::InternalKey;

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::adapters::resp::server::messages::{Kind, check_name};
-use crate::adapters::resp::server::sentinel::SWITCH_MASTER;
-use crate::adapters::resp::server::shared::{PUBLISH, SPUBLISH, encode_texts};
+use crate::adapters::resp::protocol::texts::{PUBLISH, SPUBLISH, encode_texts};
+use crate::adapters::resp::server::messages::{Kind, SWITCH_MASTER, check_name};
 
 use super::command::SessionCall;
 use super::context::{Context, Done, is};

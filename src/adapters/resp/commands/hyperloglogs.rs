@@ -1,9 +1,5 @@
 //! Commands for `HyperLogLog`s.
 
-use std::collections::HashMap;
-
-use parking_lot::Mutex;
-
 use crate::adapters::resp::protocol::reply::CommandError;
 use crate::domain::data::PageWrite;
 use crate::domain::data::hyperloglog::{HyperLogLog, InvalidSketch, Union};
@@ -14,10 +10,6 @@ use super::events::Class;
 use super::strings::rewrite;
 
 const KEPT_COUNTS: usize = 10_000;
-
-/// Recent counts by the checksums of their records. Redis keeps a count in its string, but here that would be a write.
-#[derive(Default)]
-pub(crate) struct Counts(Mutex<HashMap<u64, i64>>);
 
 fn sketch<'a>(
     ctx: &Context<'_>,

@@ -1,23 +1,21 @@
 //! `Import`: one request of `lally import`, as a [`Program`]. A key or a command that is refused does not keep the others out.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::{Buf, BufMut, Bytes};
-use parking_lot::Mutex;
 
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::server::shared::Shared;
 use crate::adapters::transfer::step::{Header, Outcome, Step};
-use crate::domain::{Access, DATABASES, Key, KeyType, Partition, Timestamp, slot};
+use crate::domain::layout::PartitionSet;
+use crate::domain::{Access, DATABASES, Key, KeyType, Partition, Timestamp, database_prefix, slot};
 use crate::ports::{Program, Reach, Transaction};
 
 use super::batch::{decode_access, encode_access};
 use super::command::{Command, Flags};
 use super::context::{Context, Done, is};
 use super::events::Class;
-use super::import_parts;
 use super::permissions::KEY_NOT_COVERED;
 use super::restore::{INVALID_STEP, KeyWriter};
 
@@ -27,11 +25,11 @@ const FORM: u8 = 3;
 /// The same for a request with a [partition](Import::partition), whose number follows.
 const FORM_WITH_PARTITION: u8 = 0x83;
 
+pub(super) const CROSS_SLOT: CommandError =
+    CommandError::new("CROSSSLOT its keys are in several slots, and the cluster is partitioned");
+
 /// The most steps in a request.
 pub(super) const MAX_STEPS: usize = 100_000;
-
-/// Of so many imports, a node knows the last request.
-const KNOWN_IMPORTS: usize = 64;
 
 #[derive(Clone)]
 pub(crate) struct Import {
@@ -41,29 +39,6 @@ pub(crate) struct Import {
     pub(super) steps: Bytes,
     /// One of its shard, if it is a part of a request. It may have no keys.
     pub(super) partition: Option<Partition>,
-}
-
-/// What a home node keeps for imports.
-#[derive(Default)]
-pub(crate) struct Imports {
-    last_requests: Mutex<VecDeque<Header>>,
-    /// How many batches of Redis clients have written. An import that sees this rise does not empty the cluster.
-    pub(super) client_writes: AtomicU64,
-}
-
-impl Imports {
-    /// Whether a later request of this import has run. The importer has then given up on this one.
-    fn is_late(&self, request: Header) -> bool {
-        let mut known = self.last_requests.lock();
-        let is_late =
-            known.iter().any(|it| it.import == request.import && it.number > request.number);
-        if !is_late {
-            known.retain(|it| it.import != request.import);
-            known.push_front(request);
-            known.truncate(KNOWN_IMPORTS);
-        }
-        is_late
-    }
 }
 
 impl Import {
@@ -152,7 +127,7 @@ impl Program for Import {
     }
 
     fn reach(&self) -> Reach {
-        import_parts::reach(self)
+        reach(self)
     }
 
     fn encode(&self) -> Bytes {
@@ -197,7 +172,7 @@ fn run_command(c: &mut Context<'_>, a: &[&[u8]], since: Timestamp) -> Result<boo
             .any(|it| (is(it[0], "BY") || is(it[0], "GET")) && it[1].contains(&b'*'));
     let slots = keys.chunk_by(|a, b| slot(a.as_bytes()) == slot(b.as_bytes()));
     if c.data.is_partitioned() && (has_pattern || slots.count() > 1) {
-        return Err(import_parts::CROSS_SLOT);
+        return Err(CROSS_SLOT);
     }
     let (now, may_have_forgotten) = (c.data.now(), c.data.horizon() >= since);
     let has_expired = |key: &Key| {
@@ -241,9 +216,36 @@ fn run_command(c: &mut Context<'_>, a: &[&[u8]], since: Timestamp) -> Result<boo
     Ok(is_doubtful || has_removed)
 }
 
+/// See [`Program::reach`].
+fn reach(import: &Import) -> Reach {
+    let (mut rest, mut partitions) = (&import.steps[..], PartitionSet::from_iter(import.partition));
+    while let Some(step) = Step::decode(&mut rest) {
+        match step {
+            Step::Key(key) => partitions.insert(Partition::of(key)),
+            Step::Command(db, a) => {
+                for key in keys_of(db, &a) {
+                    partitions.insert(Partition::of(&key));
+                }
+            }
+            _ => {}
+        }
+    }
+    match (partitions.is_empty(), import.steps.is_empty()) {
+        (false, _) => Reach::Keys(partitions),
+        (true, true) => Reach::NoKeys,
+        (true, false) => Reach::AllNodes,
+    }
+}
+
+pub(super) fn keys_of(db: u32, a: &[&[u8]]) -> Vec<Vec<u8>> {
+    let names = a.first().and_then(|name| Command::find(name)).map(|it| it.keys.of(a));
+    names.into_iter().flatten().map(|name| [&database_prefix(db), name].concat()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapters::resp::server::shared::Imports;
 
     #[test]
     fn a_request_may_be_repeated_until_the_next_one_of_its_import_has_run() {

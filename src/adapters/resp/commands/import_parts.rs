@@ -11,19 +11,13 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use crate::adapters::resp::protocol::reply::CommandError;
 use crate::adapters::transfer::step::{Outcome, Step};
-use crate::domain::layout::{Layout, PartitionSet, ShardId};
-use crate::domain::{Partition, database_prefix, slot};
-use crate::ports::{
-    ClientApi, ClientError, ProgramAnswer, Reach, RequestOptions, Verdict, WaitTimes,
-};
+use crate::domain::layout::{Layout, ShardId};
+use crate::domain::{Partition, slot};
+use crate::ports::{ClientApi, ClientError, ProgramAnswer, RequestOptions, Verdict, WaitTimes};
 
 use super::command::Command;
-use super::import::{Import, MAX_STEPS};
-
-pub(super) const CROSS_SLOT: CommandError =
-    CommandError::new("CROSSSLOT its keys are in several slots, and the cluster is partitioned");
+use super::import::{CROSS_SLOT, Import, MAX_STEPS, keys_of};
 
 /// How long a request is divided again while its keys move, and the pause before each attempt.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -37,27 +31,6 @@ struct Item {
     partition: Option<Partition>,
     steps: usize,
     bytes: Bytes,
-}
-
-/// See [`Program::reach`](crate::ports::Program::reach).
-pub(super) fn reach(import: &Import) -> Reach {
-    let (mut rest, mut partitions) = (&import.steps[..], PartitionSet::from_iter(import.partition));
-    while let Some(step) = Step::decode(&mut rest) {
-        match step {
-            Step::Key(key) => partitions.insert(Partition::of(key)),
-            Step::Command(db, a) => {
-                for key in keys_of(db, &a) {
-                    partitions.insert(Partition::of(&key));
-                }
-            }
-            _ => {}
-        }
-    }
-    match (partitions.is_empty(), import.steps.is_empty()) {
-        (false, _) => Reach::Keys(partitions),
-        (true, true) => Reach::NoKeys,
-        (true, false) => Reach::AllNodes,
-    }
 }
 
 /// See [`Programs::import`](crate::ports::Programs::import).
@@ -207,15 +180,11 @@ fn divide(number: usize, db: u32, a: &[&[u8]], keys: &[Vec<u8>]) -> Option<Vec<I
     Some(items.collect())
 }
 
-fn keys_of(db: u32, a: &[&[u8]]) -> Vec<Vec<u8>> {
-    let names = a.first().and_then(|name| Command::find(name)).map(|it| it.keys.of(a));
-    names.into_iter().flatten().map(|name| [&database_prefix(db), name].concat()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::resp::server::shared::Shared;
+    use crate::adapters::resp::server::programs::RedisPrograms;
+    use crate::domain::layout::PartitionSet;
     use crate::domain::{Access, NodeId};
     use crate::ports::MockClientApi;
 
@@ -245,7 +214,7 @@ mod tests {
             Step::Command(0, command.split(' ').map(str::as_bytes).collect()).encode(&mut body);
         }
         let import =
-            Import::new(&Arc::new(Shared::default()), Access::EVERYTHING, &body.into()).unwrap();
+            Import::new(&RedisPrograms::default().0, Access::EVERYTHING, &body.into()).unwrap();
         let result = run(import, &api, &|_| RequestOptions::default()).await;
         (result.map(|it| it.verdict), runs.try_iter().count())
     }

@@ -2,24 +2,36 @@
 
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::adapters::resp::server::messages::INVALIDATIONS;
-use crate::adapters::resp::server::sentinel::SWITCH_MASTER;
+use crate::adapters::resp::server::messages::{INVALIDATIONS, SWITCH_MASTER};
 use crate::domain::{Access, Role};
 
 use super::command::{Command, Flags};
 use super::context::{Done, is};
 use super::listing::ScanOptions;
-use super::table::{COMMANDS, SUBCOMMANDS};
 
 pub(super) const KEY_NOT_COVERED: CommandError =
     CommandError::new("NOPERM the token does not cover this key");
 
-/// Whether a token can deny this: a command, or `@` and a group of commands.
-pub fn can_deny(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    let mut deniable = COMMANDS.iter().filter(|command| !command.has(Flags::NO_AUTH));
-    deniable.any(|command| command.name == name || name.strip_prefix('@') == Some(command.group))
-}
+/// Subcommands that need more than their command.
+const SUBCOMMANDS: &[(&str, &str, u32)] = &[
+    ("client", "kill", Flags::ADMIN),
+    ("client", "list", Flags::ALL_KEYS),
+    ("client", "unblock", Flags::ADMIN),
+    ("config", "resetstat", Flags::ADMIN),
+    ("config", "rewrite", Flags::ADMIN),
+    ("config", "set", Flags::ADMIN),
+    ("function", "delete", Flags::ALL_KEYS),
+    ("function", "flush", Flags::ALL_KEYS),
+    ("function", "kill", Flags::ADMIN),
+    ("function", "load", Flags::ALL_KEYS),
+    ("function", "restore", Flags::ALL_KEYS),
+    ("latency", "reset", Flags::ADMIN),
+    ("pubsub", "numsub", Flags::CHANNELS),
+    ("pubsub", "shardnumsub", Flags::CHANNELS),
+    ("script", "flush", Flags::ADMIN),
+    ("script", "kill", Flags::ADMIN),
+    ("slowlog", "reset", Flags::ADMIN),
+];
 
 /// Fails if the token does not allow a command with these arguments. They begin with its name.
 pub(crate) fn check_access(access: &Access, command: &Command, arguments: &[&[u8]]) -> Done {
@@ -91,6 +103,7 @@ fn check_prefix(access: &Access, prefix: &[u8]) -> Done {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapters::resp::commands::table::can_deny;
 
     fn is_allowed(access: &Access, text: &str) -> bool {
         let arguments: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();

@@ -4,25 +4,20 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::Instant;
 
 use bytes::{Buf, Bytes};
 
-use crate::adapters::resp::server::messages::Kind;
-use crate::adapters::resp::server::monitor;
-use crate::adapters::resp::server::shared::{decode_texts, encode_texts};
+use crate::adapters::resp::protocol::reply::CommandError;
+use crate::adapters::resp::protocol::texts::{decode_texts, encode_texts};
 use crate::domain::{Key, NodeId, Timestamp, Version};
 
-use super::command::{Command, Flags};
-use super::context::Context;
-use super::events::Class;
 use super::watched::{Watched, WatchedKeys};
-
-/// So much of an error is enough for the statistics.
-const ERROR_BYTES: usize = 40;
 
 /// How many bytes of keys a report has at most. A script can read any number.
 const MAX_KEY_BYTES: usize = 16 << 20;
+
+/// Errors for some commands of a batch, by their places.
+pub(crate) type Refusals = BTreeMap<usize, CommandError>;
 
 /// What a client that tracks keys wants in the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -49,18 +44,10 @@ pub(crate) struct Report {
 #[derive(Default)]
 pub(crate) struct Reporter {
     pub(super) report: Report,
-    tracks: Tracks,
+    pub(super) tracks: Tracks,
     key_bytes: usize,
     /// Whether a command is running. Another one can only come from its script.
-    is_running: bool,
-}
-
-/// A command that has begun.
-pub(super) struct Begun {
-    /// When it began, if a script has called it.
-    pub(super) by_script: Option<Instant>,
-    /// The keys that it may write, and whether each is still as the client has read it.
-    writes: Vec<(Key, bool)>,
+    pub(super) is_running: bool,
 }
 
 impl Reporter {
@@ -68,7 +55,7 @@ impl Reporter {
         Self { tracks, ..Self::default() }
     }
 
-    fn has_room_for(&mut self, key: &Key) -> bool {
+    pub(super) fn has_room_for(&mut self, key: &Key) -> bool {
         self.key_bytes += key.stored().len() + 64;
         self.report.is_incomplete |= self.key_bytes > MAX_KEY_BYTES;
         !self.report.is_incomplete
@@ -140,81 +127,6 @@ impl Report {
         }
         answer.truncate(begun);
         Some(report)
-    }
-}
-
-impl Context<'_> {
-    /// Notes what a command is about to read and write.
-    pub(super) fn begin_command(&mut self, command: &Command, arguments: &[&[u8]]) -> Begun {
-        let is_nested = std::mem::replace(&mut self.reporter.is_running, true);
-        if is_nested && self.server.has_subscribers(Kind::Monitor) {
-            self.data.publish(monitor::message(self.data.now(), self.db, "lua", arguments));
-        }
-        let mut begun = Begun { by_script: is_nested.then(Instant::now), writes: Vec::new() };
-        let reads = self.reporter.tracks.reads && command.has(Flags::READS);
-        let writes = self.reporter.tracks.writes && command.has(Flags::WRITES);
-        if !(reads || writes) || command.group == "scripting" {
-            return begun;
-        }
-        for name in command.keys.of(arguments) {
-            let Some(key) = self.key(name).ok().filter(|it| self.reporter.has_room_for(it)) else {
-                continue;
-            };
-            // This also locks the key.
-            let (state, report) = (Watched::of(self.data, &key), &mut self.reporter.report);
-            if reads {
-                report.reads.entry(key).or_insert(state);
-            } else {
-                let Version { timestamp, node } = self.data.next_version();
-                report.writes.entry(key.clone()).or_insert((node, timestamp..timestamp));
-                let is_current = report.reads.get(&key) == Some(&state);
-                begun.writes.push((key, is_current));
-            }
-        }
-        begun
-    }
-
-    /// Ends a command whose reply begins at this place.
-    pub(super) fn end_command(
-        &mut self,
-        command: &Command,
-        arguments: &[&[u8]],
-        begun: Begun,
-        place: usize,
-    ) {
-        self.reporter.is_running = begun.by_script.is_some();
-        for (key, is_current) in begun.writes {
-            if let Some((_, times)) = self.reporter.report.writes.get_mut(&key) {
-                times.end = self.data.next_version().timestamp;
-            }
-            if is_current {
-                self.reporter.report.reads.insert(key.clone(), Watched::of(self.data, &key));
-            }
-        }
-        if command.has(Flags::READS)
-            && self.data.events().has(Class::Miss)
-            && self.error_at(place).is_none()
-        {
-            for name in command.keys.of(arguments) {
-                if let Some(key) = self.key(name).ok().filter(|it| self.data.key_type(it).is_none())
-                {
-                    self.notify(Class::Miss, "keymiss", &key);
-                }
-            }
-        }
-        // The node of the client does not learn what a script has called.
-        if let Some(since) = begun.by_script
-            && let Some(counts) =
-                self.server.stats.commands.of(command.name, arguments.get(1).copied())
-        {
-            counts.record(since.elapsed(), self.error_at(place).as_deref(), true);
-        }
-    }
-
-    /// The beginning of the reply at this place, if it is an error.
-    pub(super) fn error_at(&self, place: usize) -> Option<String> {
-        let text = self.reply.bytes.get(place..)?.strip_prefix(b"-")?.trim_ascii_end();
-        Some(String::from_utf8_lossy(text.get(..ERROR_BYTES).unwrap_or(text)).into())
     }
 }
 

@@ -2,8 +2,9 @@
 
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::adapters::resp::scripts::engine::{Call, sha1};
-use crate::adapters::resp::server::shared::{SCRIPT_LOADED, SCRIPTS_FLUSHED, encode_texts};
+use crate::adapters::resp::protocol::texts::{SCRIPT_LOADED, SCRIPTS_FLUSHED, encode_texts};
+use crate::adapters::resp::scripts::calls::Call;
+use crate::adapters::resp::scripts::engine::sha1;
 
 use super::context::{Context, Done, is};
 use super::subcommands::{push_help, wrong_options};

@@ -1,12 +1,8 @@
 //! The names of subcommands, for statistics, `HELP` and `COMMAND LIST`.
 
-use std::sync::LazyLock;
-
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 
-use super::command::Command;
 use super::context::is;
-use super::table::COMMANDS;
 
 /// Each also has `help`.
 const NAMES: &[(&str, &str)] = &[
@@ -30,16 +26,6 @@ const NAMES: &[(&str, &str)] = &[
     ("xgroup", "create createconsumer delconsumer destroy setid"),
     ("xinfo", "consumers groups stream"),
 ];
-
-/// The name of each command, followed by those of its subcommands, such as `client|list`.
-pub(crate) static FULL_NAMES: LazyLock<Vec<(String, &Command)>> = LazyLock::new(|| {
-    let mut all = Vec::new();
-    for command in COMMANDS {
-        all.push((command.name.to_owned(), command));
-        all.extend(subcommands(command.name).map(|it| (format!("{}|{it}", command.name), command)));
-    }
-    all
-});
 
 pub(crate) fn subcommands(command: &str) -> impl Iterator<Item = &'static str> {
     let names = NAMES.iter().find(|(of, _)| *of == command);

@@ -1,7 +1,13 @@
 //! The table of all commands. `docs/redis.md` has the same, and a test compares the two.
 
-use super::command::SessionCall as Call;
-use super::command::{Command, Flags, Keys, Run};
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use rapidhash::fast::RandomState;
+
+use super::command::{Command, Flags, Keys, Run, SessionCall as Call};
+use super::refused::REFUSED_COMMANDS;
+use super::subcommands::subcommands;
 use super::{
     bitmaps, field_expiry, functions, general, geo, hashes, hyperloglogs, keys, lcs, listing,
     lists, restore, scripting, sets, sort, sorted_set_algebra, sorted_sets, streams, strings,
@@ -27,27 +33,6 @@ const FREE: u32 = Flags::NO_AUTH;
 const R1: u32 = Flags::READS_FIRST;
 const R2: u32 = Flags::READS_OTHERS;
 const RW: u32 = R1 | R2;
-
-/// Subcommands that need more than their command.
-pub(crate) const SUBCOMMANDS: &[(&str, &str, u32)] = &[
-    ("client", "kill", Flags::ADMIN),
-    ("client", "list", ALL),
-    ("client", "unblock", Flags::ADMIN),
-    ("config", "resetstat", Flags::ADMIN),
-    ("config", "rewrite", Flags::ADMIN),
-    ("config", "set", Flags::ADMIN),
-    ("function", "delete", ALL),
-    ("function", "flush", ALL),
-    ("function", "kill", Flags::ADMIN),
-    ("function", "load", ALL),
-    ("function", "restore", ALL),
-    ("latency", "reset", Flags::ADMIN),
-    ("pubsub", "numsub", Flags::CHANNELS),
-    ("pubsub", "shardnumsub", Flags::CHANNELS),
-    ("script", "flush", Flags::ADMIN),
-    ("script", "kill", Flags::ADMIN),
-    ("slowlog", "reset", Flags::ADMIN),
-];
 
 /// A command with a name, the number of its arguments, its flags and its keys.
 const fn command(
@@ -536,3 +521,37 @@ pub(crate) const COMMANDS: &[Command] = &[
     command("server", "acl", -2, N, Keys::NONE, Run::Session(Call::Acl),
         "Who the client is"),
 ];
+
+static BY_NAME: LazyLock<HashMap<&'static [u8], &'static Command, RandomState>> =
+    LazyLock::new(|| {
+        let all = COMMANDS.iter().chain(REFUSED_COMMANDS.iter());
+        all.map(|command| (command.name.as_bytes(), command)).collect()
+    });
+
+/// The name of each command, followed by those of its subcommands, such as `client|list`.
+pub(crate) static FULL_NAMES: LazyLock<Vec<(String, &Command)>> = LazyLock::new(|| {
+    let mut all = Vec::new();
+    for command in COMMANDS {
+        all.push((command.name.to_owned(), command));
+        all.extend(subcommands(command.name).map(|it| (format!("{}|{it}", command.name), command)));
+    }
+    all
+});
+
+impl Command {
+    /// The command with this name, in capitals or not.
+    pub(crate) fn find(name: &[u8]) -> Option<&'static Self> {
+        let mut lower = [0; 24];
+        let lower = lower.get_mut(..name.len())?;
+        lower.copy_from_slice(name);
+        lower.make_ascii_lowercase();
+        BY_NAME.get(&*lower).copied()
+    }
+}
+
+/// Whether a token can deny this: a command, or `@` and a group of commands.
+pub fn can_deny(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let mut deniable = COMMANDS.iter().filter(|command| !command.has(Flags::NO_AUTH));
+    deniable.any(|command| command.name == name || name.strip_prefix('@') == Some(command.group))
+}

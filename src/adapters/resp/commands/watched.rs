@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::adapters::resp::protocol::reply::CommandError;
-use crate::adapters::resp::server::shared::{decode_texts, encode_texts};
+use crate::adapters::resp::protocol::texts::{decode_texts, encode_texts};
 use crate::domain::{Key, OpKind, Partition, Timestamp};
 use crate::ports::{Program, Reach, Transaction};
 

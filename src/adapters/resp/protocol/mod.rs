@@ -5,3 +5,4 @@ pub(crate) mod numbers;
 pub(crate) mod parser;
 pub(crate) mod replies;
 pub(crate) mod reply;
+pub(crate) mod texts;

@@ -1,6 +1,6 @@
 //! Scripts in Lua: `EVAL` and its relatives.
 //!
-//! * `engine` runs them, and `limits` bounds their time and memory.
+//! * `engine` compiles them, `calls` runs them, and `limits` bounds their time and memory.
 //! * `library` stores functions, which run like scripts.
 //! * `prelude.lua` is what they see of Lua.
 //! * `values` converts between Lua and replies.
@@ -8,6 +8,7 @@
 //! * `json`, `msgpack`, `bits` and `pack` are the libraries that Redis has, too.
 
 mod bits;
+pub(crate) mod calls;
 pub(crate) mod engine;
 mod json;
 pub(crate) mod library;

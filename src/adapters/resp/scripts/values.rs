@@ -5,8 +5,10 @@ use mlua::{Lua, Table, Value};
 use crate::adapters::resp::protocol::numbers::parse_integer;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 
-use super::engine::{one_line, shortened};
 use super::limits::{check_size, check_time};
+
+/// Errors of scripts are cut off at this length.
+const ERROR_BYTES: usize = 16 * 1_024;
 
 /// How deep a result may be nested.
 const MAX_DEPTH: usize = 100;
@@ -228,4 +230,16 @@ pub(super) fn number_text(number: f64) -> String {
     }
     let places = usize::try_from(16 - exponent).unwrap_or_default();
     format!("{number:.places$}").trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+/// The text of an error or a status.
+pub(super) fn shortened(text: &mlua::LuaString) -> String {
+    let bytes = text.as_bytes();
+    String::from_utf8_lossy(bytes.get(..ERROR_BYTES).unwrap_or(&bytes)).into_owned()
+}
+
+/// Errors of Lua have a stack trace behind their first line.
+pub(super) fn one_line(text: &str) -> String {
+    let text = text.strip_prefix("runtime error: ").unwrap_or(text);
+    text.lines().next().unwrap_or_default().chars().take(ERROR_BYTES).collect()
 }

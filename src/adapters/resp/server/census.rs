@@ -13,32 +13,28 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::domain::NodeId;
 use crate::ports::ClientApi;
 
 use super::messages::{Kind, Topic, has_unnamed};
-use super::shared::{Shared, decode_texts, encode_texts};
 
 /// The first text of a report.
 pub(super) const REPORT: &[u8] = b"subscriptions";
 
-const REPORT_EVERY: Duration = Duration::from_secs(1);
-
-/// So few subscriptions are always sent as a whole.
-const FEW: usize = 32;
+pub(super) const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct Census {
     node: OnceLock<NodeId>,
     others: Mutex<BTreeMap<u64, Table>>,
     /// The number of the last report. Held while one is sent.
-    reported: tokio::sync::Mutex<u64>,
+    pub(super) reported: tokio::sync::Mutex<u64>,
     pub(super) changed: Notify,
     /// See [`has_unnamed`]. Commands look at this without the lock.
-    has_unnamed: AtomicBool,
+    pub(super) has_unnamed: AtomicBool,
 }
 
 struct Table {
@@ -122,57 +118,5 @@ impl Census {
         self.has_unnamed.fetch_or(has_unnamed(&table.channels), Ordering::SeqCst);
         others.insert(node, table);
         Some(())
-    }
-}
-
-impl Shared {
-    /// Whether a client of any node has subscribed to this topic without a name. Takes no lock if there are no such topics.
-    pub(crate) fn has_subscribers(&self, kind: Kind) -> bool {
-        let may_have = self.subscribers.has_unnamed.load(Ordering::SeqCst);
-        (may_have && self.subscribers.of_channel(&kind.unnamed()) > 0)
-            || self.has_remote_subscribers(kind)
-    }
-
-    /// The same for the other nodes alone.
-    pub(super) fn has_remote_subscribers(&self, kind: Kind) -> bool {
-        self.census.has_unnamed.load(Ordering::SeqCst)
-            && self.census.of_channel(&kind.unnamed()) > 0
-    }
-
-    /// Tells the other nodes of the subscriptions that have changed. With `renews`, also if none has.
-    pub(super) async fn report_subscriptions(&self, api: &dyn ClientApi, renews: bool) {
-        let mut reported = self.census.reported.lock().await;
-        let (changes, all) = self.subscribers.take_changes();
-        if changes.is_empty() && (!renews || all == 0) {
-            return;
-        }
-        let node = self.census.node(api).as_u64();
-        let mut changes = Some(changes).filter(|_| all > FEW);
-        loop {
-            *reported += 1;
-            let (is_whole, flag) =
-                (changes.is_none(), |is_set| if is_set { vec![1] } else { Vec::new() });
-            let mut texts = vec![
-                REPORT.to_vec(),
-                node.to_be_bytes().into(),
-                reported.to_be_bytes().into(),
-                flag(is_whole),
-            ];
-            for ((kind, name), count) in self.subscribers.counts(changes.take()) {
-                texts.extend([vec![kind as u8], name.to_vec(), count.to_be_bytes().into()]);
-            }
-            let answers = api.ask_all(encode_texts(&texts)).await;
-            if is_whole || answers.iter().all(|answer| decode_texts(answer).is_empty()) {
-                return;
-            }
-        }
-    }
-
-    /// Reports what no command has reported, such as the end of a connection. Never returns.
-    pub(super) async fn keep_reporting(&self, api: &dyn ClientApi) {
-        loop {
-            timeout(REPORT_EVERY, self.census.changed.notified()).await.ok();
-            self.report_subscriptions(api, true).await;
-        }
     }
 }

@@ -12,11 +12,11 @@ use std::sync::atomic::Ordering;
 use crate::adapters::resp::commands::context::{integer, is, refused};
 use crate::adapters::resp::commands::subcommands::unknown_subcommand;
 use crate::adapters::resp::protocol::reply::CommandError;
+use crate::adapters::resp::protocol::texts::encode_texts;
 
 use super::clients::{ClientInfo, Clients};
 use super::session::{ReplyMode, Services, Session};
 use super::session_calls::client_text;
-use super::shared::encode_texts;
 
 /// The first text of a question to other nodes about their clients. The arguments of `CLIENT` follow.
 pub(super) const CLIENT: &[u8] = b"client";

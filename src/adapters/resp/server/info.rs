@@ -3,7 +3,7 @@
 //! A field is 0 if it counts something that never happens here, such as a fork. What Lally does not measure is left out.
 
 use std::fmt::{Display, Write};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -55,6 +55,34 @@ impl Fields {
         let text = unit.map_or(format!("{bytes}B"), |(bits, unit)| ratio(bytes, 1 << bits) + unit);
         self.add(name, bytes);
         self.add(&format!("{name}_human"), text);
+    }
+}
+
+impl Services {
+    /// Counters since the start, with their names in `INFO`.
+    fn totals(&self, node: &NodeStats) -> [(&'static str, u64); 8] {
+        let (own, load) = (&self.shared.stats, |count: &AtomicU64| count.load(Ordering::Relaxed));
+        [
+            ("total_connections_received", load(&own.connections)),
+            ("rejected_connections", load(&self.metrics.connections.refused)),
+            ("total_net_input_bytes", load(&own.input_bytes)),
+            ("total_net_output_bytes", load(&own.output_bytes)),
+            ("expired_keys", node.expired),
+            ("evicted_keys", node.evicted),
+            ("keyspace_hits", node.lookups.hits),
+            ("keyspace_misses", node.lookups.misses),
+        ]
+    }
+
+    /// The same since the last reset.
+    pub(super) fn counters(&self, node: &NodeStats) -> impl Iterator<Item = (&'static str, u64)> {
+        let totals = self.totals(node).into_iter().zip(*self.shared.stats.baseline.lock());
+        totals.map(|((name, total), before)| (name, total.saturating_sub(before)))
+    }
+
+    pub(super) fn reset_stats(&self) {
+        *self.shared.stats.baseline.lock() = self.totals(&self.api.stats()).map(|(_, total)| total);
+        self.shared.stats.commands.reset();
     }
 }
 

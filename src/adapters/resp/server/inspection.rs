@@ -7,8 +7,8 @@
 
 use crate::adapters::resp::commands::command::{Command, Flags};
 use crate::adapters::resp::commands::context::{Done, integer, is};
-use crate::adapters::resp::commands::subcommands::{FULL_NAMES, unknown_subcommand};
-use crate::adapters::resp::commands::table::COMMANDS;
+use crate::adapters::resp::commands::subcommands::unknown_subcommand;
+use crate::adapters::resp::commands::table::{COMMANDS, FULL_NAMES};
 use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 

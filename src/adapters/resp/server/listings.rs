@@ -17,7 +17,7 @@ use crate::domain::layout::PartitionSet;
 use crate::domain::{Access, Cursor, DATABASES, KeyHash, Partition};
 
 use super::session::Session;
-use super::split::MAX_RETRIES;
+use super::split_rounds::MAX_RETRIES;
 
 /// How many runs of partitions one page of a scan covers at most. Each costs a round trip.
 const MAX_RUNS: usize = 32;

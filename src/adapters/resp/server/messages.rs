@@ -16,7 +16,8 @@ use crate::adapters::resp::protocol::glob::Glob;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::domain::Access;
 
-use super::sentinel::SWITCH_MASTER;
+/// The channel on which a new home node is announced.
+pub(crate) const SWITCH_MASTER: &[u8] = b"+switch-master";
 
 /// The channel on which clients of RESP2 get invalidations.
 pub(crate) const INVALIDATIONS: &[u8] = b"__redis__:invalidate";
@@ -374,6 +375,11 @@ impl Subscriptions {
         let matching = patterns.filter(|(_, (glob, _))| glob.matches(&channel.1));
         direct.into_iter().chain(matching.map(|(name, (_, receivers))| (Some(name), receivers)))
     }
+}
+
+/// The memory that a subscription or a watched key with this name takes, roughly.
+pub(super) const fn held_bytes(name: &[u8]) -> usize {
+    name.len() + 256
 }
 
 #[cfg(test)]

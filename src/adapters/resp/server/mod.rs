@@ -1,5 +1,6 @@
 //! Connections: accepting them, their state, and the commands that concern them or the node.
 
+mod address;
 mod census;
 pub(crate) mod client_calls;
 mod client_stream;
@@ -12,16 +13,20 @@ mod inspection;
 mod listings;
 pub(crate) mod messages;
 pub(crate) mod monitor;
+pub(crate) mod programs;
 pub(crate) mod sentinel;
 pub(crate) mod server;
 mod session;
 mod session_calls;
 pub(crate) mod shared;
+mod slot_map;
 mod split;
+mod split_rounds;
 mod stats;
 mod subscriptions;
 mod sync;
 mod trackers;
 mod tracking;
+mod tracking_calls;
 pub(crate) mod unix_socket;
 mod waiting;

@@ -5,65 +5,20 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::sleep;
 
 use crate::adapters::resp::commands::context::{Done, refused};
 use crate::adapters::resp::commands::subcommands::unknown_subcommand;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::domain::NodeId;
+use crate::adapters::resp::protocol::texts::encode_texts;
 use crate::ports::ClusterStatus;
 
-use super::messages::{Kind, Message};
+use super::address::{ADDRESS, Address};
+use super::messages::{Kind, Message, SWITCH_MASTER};
 use super::session::{Services, Session};
 use super::session_calls::push_pairs;
-use super::shared::encode_texts;
-
-/// The channel on which a new home node is announced.
-pub(crate) const SWITCH_MASTER: &[u8] = b"+switch-master";
-
-/// The question for the [`Address`] of another node.
-pub(super) const ADDRESS: &[u8] = b"address";
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-
-/// Where Redis clients reach a node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Address {
-    pub(super) node: NodeId,
-    pub(super) host: String,
-    pub(super) port: u16,
-}
-
-impl Address {
-    pub(super) fn encode(&self) -> Bytes {
-        [&self.node.as_u64().to_be_bytes()[..], &self.port.to_be_bytes(), self.host.as_bytes()]
-            .concat()
-            .into()
-    }
-
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (node, rest) = bytes.split_first_chunk()?;
-        let (port, host) = rest.split_first_chunk()?;
-        Some(Self {
-            node: NodeId::new(u64::from_be_bytes(*node)),
-            host: String::from_utf8(host.into()).ok()?,
-            port: u16::from_be_bytes(*port),
-        })
-    }
-
-    /// Describes the node, with more facts at the end.
-    fn push(&self, reply: &mut Reply, name: &str, flags: &str, more: &[(&str, String)]) {
-        let own = [
-            ("name", name.to_owned()),
-            ("ip", self.host.clone()),
-            ("port", self.port.to_string()),
-            ("runid", self.node.to_string()),
-            ("flags", flags.to_owned()),
-        ];
-        push_pairs(reply, &[&own, more].concat());
-    }
-}
 
 impl Session {
     pub(super) async fn sentinel(&mut self, a: &[&[u8]]) -> Done {
@@ -97,7 +52,7 @@ impl Session {
             (b"sentinels", 1) => {
                 reply.array(others.len());
                 for other in &others {
-                    other.push(reply, &other.node.to_string(), "sentinel", &[]);
+                    push_node(reply, other, &other.node.to_string(), "sentinel", &[]);
                 }
             }
             (b"ckquorum", 1) if cluster.home.is_some() => {
@@ -110,6 +65,24 @@ impl Session {
     }
 }
 
+/// Describes the node, with more facts at the end.
+fn push_node(
+    reply: &mut Reply,
+    address: &Address,
+    name: &str,
+    flags: &str,
+    more: &[(&str, String)],
+) {
+    let own = [
+        ("name", name.to_owned()),
+        ("ip", address.host.clone()),
+        ("port", address.port.to_string()),
+        ("runid", address.node.to_string()),
+        ("flags", flags.to_owned()),
+    ];
+    push_pairs(reply, &[&own, more].concat());
+}
+
 fn push_master(reply: &mut Reply, master: &Address, cluster: &ClusterStatus) {
     let facts = [
         ("role-reported", "master".to_owned()),
@@ -118,7 +91,7 @@ fn push_master(reply: &mut Reply, master: &Address, cluster: &ClusterStatus) {
         ("num-other-sentinels", cluster.members.len().to_string()),
         ("quorum", "1".to_owned()),
     ];
-    master.push(reply, &cluster.cluster, "master", &facts);
+    push_node(reply, master, &cluster.cluster, "master", &facts);
 }
 
 impl Services {

@@ -21,8 +21,8 @@ use crate::adapters::clients::shutdown::Shutdown;
 use crate::ports::{Authenticator, ClientApi};
 
 use super::connection::serve_connection;
+use super::programs::RedisPrograms;
 use super::session::{Services, Session};
-use super::shared::RedisPrograms;
 use super::unix_socket::UnixSocket;
 
 /// The pause after an error of the listener, such as too many open files.

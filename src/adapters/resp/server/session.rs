@@ -17,14 +17,15 @@ use crate::adapters::clients::options::LiveOptions;
 use crate::adapters::clients::reply_budget::UNCOUNTED_BYTES;
 use crate::adapters::clients::slow_log::RequestDetails;
 use crate::adapters::resp::commands::batch::{Batch, Caller, counted_as, outcome_of};
-use crate::adapters::resp::commands::command::{Command, Flags, Run, SessionCall};
-use crate::adapters::resp::commands::context::{check_arity, is, refused};
+use crate::adapters::resp::commands::command::{Command, Flags, Run, SessionCall, check_arity};
+use crate::adapters::resp::commands::context::{is, refused};
 use crate::adapters::resp::commands::databases;
 use crate::adapters::resp::commands::permissions::check_access;
-use crate::adapters::resp::commands::report::{Report, Tracks};
+use crate::adapters::resp::commands::report::{Refusals, Report, Tracks};
 use crate::adapters::resp::commands::subcommands::{push_help, subcommands};
 use crate::adapters::resp::commands::watched::WatchedKeys;
 use crate::adapters::resp::protocol::reply::{CommandError, Reply};
+use crate::adapters::transfer::export::Pieces;
 use crate::domain::{Access, Key};
 use crate::ports::{
     ClientApi, ClientError, Invalidation, Program, ProgramAnswer, RequestOptions, Transaction,
@@ -32,10 +33,9 @@ use crate::ports::{
 
 use super::client_stream;
 use super::clients::ClientInfo;
-use super::messages::{Delivery, Kind, Mailbox};
+use super::messages::{Delivery, Kind, Mailbox, held_bytes};
 use super::shared::Shared;
-use super::split::{Refusals, Split};
-use super::sync::Download;
+use super::split::Split;
 use super::tracking::Tracking;
 
 /// Replies are sent when they have this length, even if more commands or messages wait.
@@ -111,6 +111,15 @@ pub(crate) struct Queued {
     pub(crate) commands: Vec<(&'static Command, Vec<Vec<u8>>)>,
     pub(crate) bytes: usize,
     pub(crate) has_failed: bool,
+}
+
+/// Where a connection stands with its RDB file.
+#[derive(Default)]
+pub(crate) struct Download {
+    /// Whether the client wants nothing but the file. A replica would wait for writes that never come.
+    pub(super) is_wanted: bool,
+    /// The connection sends these after the reply. The lock only lets other tasks refer to the session.
+    pub(super) pieces: Option<parking_lot::Mutex<Pieces>>,
 }
 
 /// A program that only reads, and never leaves this node.
@@ -635,11 +644,6 @@ impl Drop for Session {
         self.leave_channels();
         self.services.shared.clients.disconnect(self.info.id);
     }
-}
-
-/// The memory that a subscription or a watched key with this name takes, roughly.
-pub(super) const fn held_bytes(name: &[u8]) -> usize {
-    name.len() + 256
 }
 
 fn is_allowed_while_subscribed(command: &Command) -> bool {

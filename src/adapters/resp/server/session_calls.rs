@@ -22,8 +22,8 @@ use crate::adapters::resp::protocol::reply::{CommandError, Reply};
 use crate::adapters::resp::scripts::engine::REDIS_VERSION;
 use crate::ports::{ClientApi, ClientError, RequestOptions};
 
-use super::messages::Kind;
-use super::session::{Flow, Queued, ReplyMode, Session, held_bytes};
+use super::messages::{Kind, held_bytes};
+use super::session::{Flow, Queued, ReplyMode, Session};
 use super::waiting::{End, UNBLOCKED};
 
 type Called = Result<Flow, CommandError>;

@@ -8,10 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::adapters::clients::command_stats::CommandStats;
-use crate::adapters::resp::commands::subcommands::FULL_NAMES;
-use crate::ports::{ClientApi, NodeStats};
-
-use super::session::Services;
+use crate::ports::ClientApi;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 
@@ -23,14 +20,14 @@ pub(crate) struct ServerStats {
     peak_memory: AtomicU64,
     /// Commands, bytes of input and bytes of output per second.
     pub(super) rates: Mutex<[u64; 3]>,
-    /// The [totals](Services::totals) at the last `CONFIG RESETSTAT`.
-    baseline: Mutex<[u64; 8]>,
+    /// The totals at the last `CONFIG RESETSTAT`.
+    pub(super) baseline: Mutex<[u64; 8]>,
 }
 
-impl Default for ServerStats {
-    fn default() -> Self {
+impl ServerStats {
+    pub(super) fn new(commands: impl Iterator<Item = &'static str>) -> Self {
         Self {
-            commands: Arc::new(CommandStats::new(FULL_NAMES.iter().map(|(name, _)| name.as_str()))),
+            commands: Arc::new(CommandStats::new(commands)),
             connections: 0.into(),
             input_bytes: 0.into(),
             output_bytes: 0.into(),
@@ -39,9 +36,7 @@ impl Default for ServerStats {
             baseline: Mutex::default(),
         }
     }
-}
 
-impl ServerStats {
     pub(super) fn calls(&self) -> u64 {
         self.commands.used().values().map(|[calls, ..]| calls).sum()
     }
@@ -67,33 +62,5 @@ impl ServerStats {
             }
             before = now;
         }
-    }
-}
-
-impl Services {
-    /// Counters since the start, with their names in `INFO`.
-    fn totals(&self, node: &NodeStats) -> [(&'static str, u64); 8] {
-        let (own, load) = (&self.shared.stats, |count: &AtomicU64| count.load(Ordering::Relaxed));
-        [
-            ("total_connections_received", load(&own.connections)),
-            ("rejected_connections", load(&self.metrics.connections.refused)),
-            ("total_net_input_bytes", load(&own.input_bytes)),
-            ("total_net_output_bytes", load(&own.output_bytes)),
-            ("expired_keys", node.expired),
-            ("evicted_keys", node.evicted),
-            ("keyspace_hits", node.lookups.hits),
-            ("keyspace_misses", node.lookups.misses),
-        ]
-    }
-
-    /// The same since the last reset.
-    pub(super) fn counters(&self, node: &NodeStats) -> impl Iterator<Item = (&'static str, u64)> {
-        let totals = self.totals(node).into_iter().zip(*self.shared.stats.baseline.lock());
-        totals.map(|((name, total), before)| (name, total.saturating_sub(before)))
-    }
-
-    pub(super) fn reset_stats(&self) {
-        *self.shared.stats.baseline.lock() = self.totals(&self.api.stats()).map(|(_, total)| total);
-        self.shared.stats.commands.reset();
     }
 }

@@ -21,8 +21,8 @@ use crate::adapters::resp::protocol::reply::CommandError;
 use crate::domain::{Access, QuorumSpec};
 use crate::ports::RequestOptions;
 
-use super::messages::{Delivery, Kind, check_name};
-use super::session::{Flow, SENT_BYTES, Session, held_bytes};
+use super::messages::{Delivery, Kind, check_name, held_bytes};
+use super::session::{Flow, SENT_BYTES, Session};
 use super::shared::Shared;
 
 /// The maximum number of channels and patterns of a client.

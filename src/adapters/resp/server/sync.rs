@@ -5,20 +5,11 @@ use futures_util::{StreamExt, stream};
 
 use crate::adapters::resp::commands::context::{Done, is, refused};
 use crate::adapters::resp::scripts::engine::sha1;
-use crate::adapters::transfer::export::{Format, Pieces, export};
+use crate::adapters::transfer::export::{Format, export};
 
 use super::session::Session;
 
 const ONLY_FILES: &str = "Redis cannot follow a cluster; redis-cli --rdb gets a snapshot";
-
-/// Where a connection stands with its RDB file.
-#[derive(Default)]
-pub(crate) struct Download {
-    /// Whether the client wants nothing but the file. A replica would wait for writes that never come.
-    is_wanted: bool,
-    /// The connection sends these after the reply. The lock only lets other tasks refer to the session.
-    pub(super) pieces: Option<parking_lot::Mutex<Pieces>>,
-}
 
 impl Session {
     pub(super) fn configure_sync(&mut self, a: &[&[u8]]) -> Done {

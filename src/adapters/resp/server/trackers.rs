@@ -14,13 +14,12 @@ use tokio::sync::Notify;
 
 use crate::adapters::resp::commands::report::Report;
 use crate::adapters::resp::protocol::reply::CommandError;
+use crate::adapters::resp::protocol::texts::{REDIRECTED, decode_texts, encode_texts};
 use crate::domain::{Key, KeyHash, NodeId, Timestamp, Version, without_database};
 use crate::ports::{ClientApi, Invalidation};
 
 use super::clients::ClientInfo;
-use super::messages::Delivery;
-use super::session::held_bytes;
-use super::shared::{REDIRECTED, decode_texts, encode_texts};
+use super::messages::{Delivery, held_bytes};
 
 /// The memory for the tracked keys of all clients. Beyond it, keys are invalidated although they have not changed.
 const MAX_BYTES: usize = 64 << 20;
