@@ -10,6 +10,7 @@ use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{Error, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -19,6 +20,10 @@ use crate::domain::{InvalidKey, Key, Score, Timestamp, Value, ValueKind};
 
 /// The only field of the object for bytes that are not text.
 const BASE64: &str = "base64";
+
+/// The last character of a group has no bits that are not part of a byte.
+const BASE64_PATTERN: &str =
+    "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
 
 /// A key or a value in JSON.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +82,25 @@ impl<'de: 'a, 'a> Deserialize<'de> for JsonBytes<'a> {
     }
 }
 
+impl JsonSchema for JsonBytes<'_> {
+    fn schema_name() -> Cow<'static, str> {
+        "Bytes".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        let base64 = json_schema!({ "type": "string", "pattern": BASE64_PATTERN });
+        json_schema!({ "oneOf": [{ "type": "string" }, only(BASE64, "Bytes that are not text.", &base64)] })
+    }
+}
+
+/// The schema of an object with one field.
+fn only(name: &str, description: &str, field: &Schema) -> Schema {
+    json_schema!({
+        "type": "object", "description": description,
+        "properties": { name: field }, "required": [name], "additionalProperties": false,
+    })
+}
+
 struct BytesVisitor;
 
 impl<'de> Visitor<'de> for BytesVisitor {
@@ -110,8 +134,8 @@ const ELEMENT: &str = "element";
 const ENTRY: &str = "entry";
 const STREAM: &str = "stream";
 
-/// An entry of a stream in JSON.
-#[derive(Serialize, Deserialize)]
+/// An entry of a stream in JSON. Names and values alternate in its fields.
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct JsonEntry<'a> {
     id: String,
@@ -214,6 +238,23 @@ impl Serialize for JsonValue<'_> {
 impl<'de: 'a, 'a> Deserialize<'de> for JsonValue<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(ValueVisitor)
+    }
+}
+
+impl JsonSchema for JsonValue<'_> {
+    fn schema_name() -> Cow<'static, str> {
+        "Value".into()
+    }
+
+    fn json_schema(types: &mut SchemaGenerator) -> Schema {
+        let (bytes, text) = (types.subschema_for::<JsonBytes<'_>>(), String::json_schema(types));
+        json_schema!({ "oneOf": [
+            bytes,
+            only(SCORE, "The score of a member of a sorted set.", &text),
+            only(ELEMENT, "An element of a list.", &bytes),
+            only(ENTRY, "An entry of a stream.", &JsonEntry::json_schema(types)),
+            only(STREAM, "Another member of a stream, such as a consumer group, in base64.", &text),
+        ] })
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -34,7 +35,7 @@ pub(crate) struct RequestDetails {
 pub(crate) const KEPT: usize = 50;
 
 /// A slow request. Times are in milliseconds.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct SlowRequest {
     #[serde(skip)]
     pub(crate) id: u64,

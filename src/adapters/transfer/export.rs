@@ -4,6 +4,7 @@ use std::io::{self, BufWriter, Write};
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
@@ -19,7 +20,7 @@ pub(crate) const KEYS_HEADER: &str = "lally-keys";
 const PIECE_BYTES: usize = 256 * 1_024;
 
 /// The format of an export.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Format {
     #[default]

@@ -404,14 +404,14 @@ fn fits(schema: &Value, value: &Value, schemas: &Value) -> bool {
     if let Some(reference) = schema["$ref"].as_str() {
         return fits(&schemas[reference.rsplit('/').next().unwrap()], value, schemas);
     }
-    if let Some(choices) = schema["oneOf"].as_array() {
+    if let Some(choices) = schema["oneOf"].as_array().or(schema["anyOf"].as_array()) {
         return choices.iter().any(|schema| fits(schema, value, schemas));
     }
     if !schema["const"].is_null() {
         return schema["const"] == *value;
     }
     // Any value.
-    if *schema == json!({}) {
+    if schema.as_object().is_some_and(|rules| rules.keys().all(|name| name == "description")) {
         return true;
     }
     let kind = match value {

@@ -5,12 +5,11 @@ use axum::http::request::Parts;
 
 use crate::adapters::clients::errors::ApiError;
 use crate::adapters::clients::metrics::ClientCall;
-use crate::adapters::http::json::fields::{DataRequest, Expire, Write};
+use crate::adapters::http::json::fields::{Action, DataRequest};
 use crate::adapters::http::json::render::ResponseBody;
-use crate::adapters::http::json::{fields, member_fields, render};
-use crate::adapters::http::request::limits::SizeLimits;
-use crate::domain::{Key, TraceContext};
-use crate::ports::{Answer, ClientApi, Consistency, OpKind, RequestOptions};
+use crate::adapters::http::json::{fields, render};
+use crate::domain::TraceContext;
+use crate::ports::{Answer, ClientApi, Consistency, OpKind, RequestOptions, Verdict};
 
 use super::raw_values;
 
@@ -28,37 +27,14 @@ pub(crate) struct DataCall {
 impl DataRequest {
     /// Parses a request.
     pub(crate) fn parse(call: DataCall, head: &Parts, body: &[u8]) -> Result<Self, ApiError> {
-        let (key, options) = match (call.kind, call.is_raw) {
-            (OpKind::Add, true) => {
-                return raw_values::parse_put(&head.uri, &head.headers, body).map(Self::Add);
-            }
-            (OpKind::Add, false) => return fields::parse_write(body).map(Self::Add),
-            (OpKind::Expire, _) => return fields::parse_expire(body).map(Self::Expire),
-            (OpKind::Increment, _) => return member_fields::parse_increment(body),
-            (OpKind::Remove, _) => {
-                let (key, options) = fields::parse_key(body)?;
-                return Ok(Self::Remove(key, options));
-            }
-            (OpKind::Get, true) => raw_values::parse_get(&head.uri)?,
-            (OpKind::Get, false) => fields::parse_get(body)?,
-        };
-        Ok(Self::Get(key, options))
-    }
-
-    /// The request, if these limits allow it.
-    pub(crate) fn within(mut self, limits: SizeLimits) -> Result<Self, ApiError> {
-        limits.check(self.key())?;
-        if let Self::Add(write) = &mut self {
-            write.options.has_redis_limits = limits == SizeLimits::Redis;
-        }
-        Ok(self)
-    }
-
-    pub(crate) const fn key(&self) -> &Key {
-        match self {
-            Self::Get(key, _) | Self::Remove(key, _) | Self::Increment(key, ..) => key,
-            Self::Add(write) => &write.key,
-            Self::Expire(expire) => &expire.key,
+        match call.kind {
+            OpKind::Get if call.is_raw => raw_values::parse_get(&head.uri),
+            OpKind::Add if call.is_raw => raw_values::parse_put(&head.uri, &head.headers, body),
+            OpKind::Get => fields::parse_get(body),
+            OpKind::Add => fields::parse_write(body),
+            OpKind::Remove => fields::parse_remove(body),
+            OpKind::Expire => fields::parse_expire(body),
+            OpKind::Increment => fields::parse_increment(body),
         }
     }
 
@@ -69,44 +45,28 @@ impl DataRequest {
         is_raw: bool,
         trace: Option<TraceContext>,
     ) -> Result<(Answer, Response<ResponseBody>), ApiError> {
-        Ok(match self {
-            Self::Get(key, options) => {
-                let answer = api.get(key.clone(), RequestOptions { trace, ..options }).await?;
-                let response = match options.consistency {
-                    _ if is_raw => raw_values::answer(&answer)?,
-                    Consistency::Default => render::answer(ClientCall::Get, &key, &answer),
-                    Consistency::Confirmed => render::confirmed(&key, &answer),
-                };
-                (answer, response)
+        let (key, options) = (self.key.clone(), RequestOptions { trace, ..self.options });
+        let is_plain = matches!(self.action, Action::Add { is_plain: true, .. });
+        let (call, answer) = match self.action {
+            Action::Get => (ClientCall::Get, api.get(key, options)),
+            Action::Add { value, .. } => (ClientCall::Add, api.add(key, value, options)),
+            Action::Remove => (ClientCall::Remove, api.remove(key, options)),
+            Action::Increment(by) => (ClientCall::Increment, api.increment(key, by, options)),
+            Action::Expire(ttl, when) => (ClientCall::Expire, api.expire(key, ttl, when, options)),
+        };
+        let (key, mut answer) = (&self.key, answer.await?);
+        if call == ClientCall::Add {
+            // A client that sends a value as it is does not want it back in JSON.
+            answer.value.take_if(|value| is_raw || value.as_bytes().len() > MAX_REPEATED_BYTES);
+        }
+        let response = match (call, self.options.consistency, answer.verdict) {
+            (ClientCall::Get, ..) if is_raw => raw_values::answer(&answer)?,
+            (ClientCall::Expire, ..) => render::expiry(key, &answer),
+            (_, Consistency::Confirmed, Verdict::Partial) => {
+                render::answer(key, &answer, &render::unconfirmed(&answer), is_plain)
             }
-            Self::Add(Write { key, value, options, is_plain }) => {
-                let options = RequestOptions { trace, ..options };
-                let mut answer = api.add(key.clone(), value, options).await?;
-                // Whoever sends a value as it is does not want it back in JSON.
-                answer.value = answer
-                    .value
-                    .filter(|value| !is_raw && value.as_bytes().len() <= MAX_REPEATED_BYTES);
-                let response = render::written(&key, &answer, is_plain);
-                (answer, response)
-            }
-            Self::Remove(key, options) => {
-                let options = RequestOptions { trace, ..options };
-                let answer = api.remove(key.clone(), options).await?;
-                let response = render::answer(ClientCall::Remove, &key, &answer);
-                (answer, response)
-            }
-            Self::Increment(key, by, options) => {
-                let options = RequestOptions { trace, ..options };
-                let answer = api.increment(key.clone(), by, options).await?;
-                let response = render::answer(ClientCall::Increment, &key, &answer);
-                (answer, response)
-            }
-            Self::Expire(Expire { key, ttl, condition, options }) => {
-                let options = RequestOptions { trace, ..options };
-                let answer = api.expire(key.clone(), ttl, condition, options).await?;
-                let response = render::expiry(&key, &answer);
-                (answer, response)
-            }
-        })
+            _ => render::answer(key, &answer, &render::message(call, key, &answer), is_plain),
+        };
+        Ok((answer, response))
     }
 }

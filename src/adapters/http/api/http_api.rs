@@ -1,40 +1,35 @@
 //! `HttpApi`: carries out requests and answers them.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, Request as RequestOf, Response};
+use axum::http::{HeaderMap, Response};
 use bytes::Bytes;
 use hyper::body::Body as HttpBody;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use tower::ServiceExt;
 
 use crate::adapters::clients::admission::{BodyMemory, RequestSlot, RequestSlots, ReservedMemory};
 use crate::adapters::clients::errors::{ApiError, Code};
 use crate::adapters::clients::metrics::{ClientCall, Metrics, Outcome};
+use crate::adapters::clients::options::LiveOptions;
 use crate::adapters::clients::reply_budget::{NoRoom, UNCOUNTED_BYTES};
 use crate::adapters::clients::slow_log::RequestDetails;
-use crate::adapters::http::LiveOptions;
 use crate::adapters::http::json::fields::DataRequest;
+use crate::adapters::http::json::render;
 use crate::adapters::http::json::render::ResponseBody;
-use crate::adapters::http::json::{fields, render};
 use crate::adapters::http::metrics::exporter::Exporter;
 use crate::adapters::http::request::body;
-use crate::adapters::http::request::body::{HeldBody, SharedBody};
+use crate::adapters::http::request::body::HeldBody;
 use crate::adapters::http::request::guard::{Guard, RequiredAccess};
 use crate::adapters::http::request::identity::{Ids, RequestIdentity};
 use crate::adapters::http::request::limits::SizeLimits;
-use crate::domain::Forgotten;
 use crate::ports::{ClientApi, Verdict};
 
 use super::data_request::DataCall;
 
-type Result = std::result::Result<(Outcome, Response<ResponseBody>), ApiError>;
+type Result<T = (Outcome, Response<ResponseBody>), E = ApiError> = std::result::Result<T, E>;
 
 /// What a request holds while it is carried out.
 type Admission<'a> = (RequestSlot<'a>, Option<ReservedMemory<'a>>);
@@ -52,54 +47,14 @@ pub(crate) struct HttpApi {
 }
 
 impl HttpApi {
-    /// Handles everything except calls on data.
-    pub(crate) async fn route_request<B>(
-        &self,
-        router: &Router,
-        access: Option<RequiredAccess>,
-        request: RequestOf<B>,
-    ) -> std::result::Result<Response<Body>, Infallible>
-    where
-        B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
-    {
-        let (head, body) = request.into_parts();
-        let mut identity = RequestIdentity::of(&head.headers);
-        identity.ensure_id(&self.ids);
-        let (headers, rest) = (head.headers.clone(), SharedBody::new(body));
-        let mut request = RequestOf::from_parts(head, Body::new(rest.clone()));
-        let mut response = match self.guard.authorize(access, &headers) {
-            Ok(client) => {
-                request.extensions_mut().insert(client);
-                router.clone().oneshot(request).await?
-            }
-            Err(refusal) => {
-                self.answer(ClientCall::Other, async { Err(refusal) }).await.map(Body::new)
-            }
-        };
-        if !response.status().is_success() {
-            body::linger(&headers, rest, None, self.options.body_read_timeout());
-        }
-        tracing::debug!(
-            http_status = response.status().as_u16(),
-            request_id = identity.id(),
-            trace_id = identity.trace_id().as_deref(),
-            "request answered"
-        );
-        identity.add_id_header(response.headers_mut());
-        Ok(response)
-    }
-
     /// Reads the body, carries out the request, and counts the result. While a request waits for its body, it does
     /// not count towards `max_in_flight`. Otherwise a few slow clients could take all slots.
-    pub(crate) async fn handle_data_request<B>(
+    pub(crate) async fn handle_data_request(
         &self,
         call: DataCall,
         access: RequiredAccess,
-        request: RequestOf<B>,
-    ) -> Response<ResponseBody>
-    where
-        B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
-    {
+        request: Request,
+    ) -> Response<ResponseBody> {
         let (started, mut found) = (Instant::now(), RequestDetails::default());
         let mut identity = RequestIdentity::of(request.headers());
         let result = async {
@@ -143,24 +98,20 @@ impl HttpApi {
 
     /// Reads and checks a call on data. Its head and body are freed after that, so they do not stay in memory while
     /// the request waits.
-    async fn admit<B>(
+    async fn admit(
         &self,
         call: DataCall,
         access: RequiredAccess,
-        request: RequestOf<B>,
+        request: Request,
         found: &mut RequestDetails,
-    ) -> std::result::Result<(DataRequest, Admission<'_>), ApiError>
-    where
-        B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
-    {
+    ) -> Result<(DataRequest, Admission<'_>)> {
         let (head, mut body) = request.into_parts();
-        let read = match self.guard.authorize(Some(access), &head.headers) {
-            Ok(client) => {
-                let read = self.read(call.is_raw, (&head.headers, &mut body), &mut found.body);
-                read.await.map(|held| (client, held))
-            }
-            Err(refusal) => Err(refusal),
+        let read = async {
+            let client = self.guard.authorize(Some(access), &head.headers)?;
+            self.working().check()?;
+            Ok((client, self.read(call.is_raw, &head.headers, &mut body, &mut found.body).await?))
         };
+        let read: Result<_> = read.await;
         let (client, (bytes, room)) = read.inspect_err(|ApiError { code, .. }| {
             body::linger(&head.headers, body, Some(*code), self.options.body_read_timeout());
         })?;
@@ -171,7 +122,7 @@ impl HttpApi {
         }
         let request =
             DataRequest::parse(call, &head, &bytes)?.within(SizeLimits::of(&head.headers))?;
-        client.check_key(found.key.insert(request.key().clone()))?;
+        client.check_key(found.key.insert(request.key.clone()))?;
         Ok((request, (slot, room)))
     }
 
@@ -186,74 +137,19 @@ impl HttpApi {
         self.finish(call, started, result).2
     }
 
-    pub(crate) async fn failover(
-        &self,
-        request: Request,
-    ) -> std::result::Result<crate::domain::Home, ApiError> {
-        Ok(self.api.failover(fields::parse_heir(&self.whole_body(request).await?.0)?).await?)
-    }
-
-    pub(crate) async fn forget(
-        &self,
-        request: Request,
-    ) -> std::result::Result<Forgotten, ApiError> {
-        Ok(self.api.forget(fields::parse_id(&self.whole_body(request).await?.0)?).await?)
-    }
-
-    pub(crate) async fn set_log_level(
-        &self,
-        request: Request,
-    ) -> std::result::Result<(), ApiError> {
-        let level = fields::parse_level(&self.whole_body(request).await?.0)?;
-        let set = self.api.set_log_level(level);
-        set.map_err(|error| ApiError::new(Code::NotFound, error.to_string()))
-    }
-
-    /// Reads the body of a request that the router handles. This does not count towards `max_in_flight`.
-    pub(crate) async fn whole_body(
-        &self,
-        request: Request,
-    ) -> std::result::Result<HeldBody<'_>, ApiError> {
-        let (head, body) = request.into_parts();
-        self.body((&head.headers, body), &mut Duration::default()).await
-    }
-
-    async fn read<B>(
+    /// Reads a body, which must be JSON unless it is raw. This does not count towards `max_in_flight`.
+    pub(crate) async fn read(
         &self,
         is_raw: bool,
-        request: (&HeaderMap, B),
+        headers: &HeaderMap,
+        body: impl HttpBody<Data = Bytes> + Unpin,
         waited: &mut Duration,
-    ) -> std::result::Result<HeldBody<'_>, ApiError>
-    where
-        B: HttpBody<Data = Bytes> + Unpin,
-    {
-        self.working().check()?;
-        if is_raw { self.bytes(request, waited).await } else { self.body(request, waited).await }
-    }
-
-    /// Reads a body that must be JSON.
-    async fn body<B>(
-        &self,
-        request: (&HeaderMap, B),
-        waited: &mut Duration,
-    ) -> std::result::Result<HeldBody<'_>, ApiError>
-    where
-        B: HttpBody<Data = Bytes> + Unpin,
-    {
-        body::check_media_type(request.0)?;
-        self.bytes(request, waited).await
-    }
-
-    pub(crate) async fn bytes<B>(
-        &self,
-        request: (&HeaderMap, B),
-        waited: &mut Duration,
-    ) -> std::result::Result<HeldBody<'_>, ApiError>
-    where
-        B: HttpBody<Data = Bytes> + Unpin,
-    {
+    ) -> Result<HeldBody<'_>> {
+        if !is_raw {
+            body::check_media_type(headers)?;
+        }
         let room = BodyMemory::new(&self.metrics.pending_bytes, self.options.max_pending_bytes());
-        body::read(request.0, request.1, &self.options, self.awaited(), room, waited).await
+        body::read(headers, body, &self.options, self.awaited(), room, waited).await
     }
 
     /// A refused request has no effect, because `work` does not start before there is a slot.
@@ -276,7 +172,7 @@ impl HttpApi {
         &self,
         call: ClientCall,
         mut response: Response<ResponseBody>,
-    ) -> std::result::Result<Response<ResponseBody>, NoRoom> {
+    ) -> Result<Response<ResponseBody>, NoRoom> {
         use ClientCall::{Copies, Get, Keys, Members};
         let bytes = response.body().bytes_left();
         if bytes > UNCOUNTED_BYTES {

@@ -1,99 +1,121 @@
 //! Calls that show how a node is doing: the copies of a key, its settings, slow requests, and what a token allows. The
 //! web console is made of them, and scripts can use them as well.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
-use axum::extract::{Request, State};
-use axum::http::Response;
-use serde_json::{Value as Json, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use crate::adapters::clients::errors::{ApiError, Code};
 use crate::adapters::clients::metrics::{ClientCall, Outcome};
-use crate::adapters::entry_json::{JsonBytes, JsonValue, time_text};
+use crate::adapters::clients::slow_log::SlowRequest;
+use crate::adapters::entry_json::{JsonBytes, JsonValue};
 use crate::adapters::http::json::fields::parse_copies;
-use crate::adapters::http::json::render;
-use crate::adapters::http::json::render::ResponseBody;
+use crate::adapters::http::json::render::{Id, Time, success};
 use crate::adapters::http::request::limits::SizeLimits;
+use crate::domain::Role;
 use crate::ports::{CopyState, KeyCopy};
 
-use super::http_api::HttpApi;
-use super::many_keys::client_of;
+use super::call::{Call, Reply};
 
-pub(crate) async fn copies(
-    State(http_api): State<Arc<HttpApi>>,
-    request: Request,
-) -> Response<ResponseBody> {
-    let (client, limits) = (client_of(&request), SizeLimits::of(request.headers()));
-    let body = http_api.whole_body(request).await;
-    let work = async {
-        let (key, options) = parse_copies(&body?.0)?;
-        limits.check(&key)?;
-        client.check_key(&key)?;
-        let copies = http_api.api.copies(key.clone(), options).await?;
-        let copies: Vec<Json> = copies.iter().map(shown).collect();
-        let key = JsonBytes::of_key(&key);
-        Ok((Outcome::Success, success(json!({ "key": key, "copies": copies }))))
-    };
-    http_api.answer(ClientCall::Copies, work).await
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Copies<'a> {
+    key: JsonBytes<'a>,
+    copies: Vec<MemberCopy<'a>>,
 }
 
-fn shown(copy: &KeyCopy) -> Json {
-    let KeyCopy { member, state, value, timestamp, is_removed, expires, error } = copy;
-    json!({
-        "member": member.id.to_string(),
-        "http_addr": member.http_addr,
-        "state": match state {
+#[derive(Serialize, JsonSchema)]
+struct MemberCopy<'a> {
+    member: Id,
+    http_addr: &'a str,
+    #[schemars(extend("enum" = ["newest", "behind", "unknown"]))]
+    state: &'static str,
+    value: Option<JsonValue<'a>>,
+    timestamp: Option<Time>,
+    removed: bool,
+    expires: Option<Time>,
+    error: Option<&'a str>,
+}
+
+pub(super) async fn copies(call: Call) -> Reply {
+    let body = call.json().await;
+    let work = async {
+        let (key, options) = parse_copies(&body?.0)?;
+        SizeLimits::of(&call.head.headers).check(&key)?;
+        call.client.check_key(&key)?;
+        let copies = call.http.api.copies(key.clone(), options).await?;
+        let copies = copies.iter().map(shown).collect();
+        let key = JsonBytes::of_key(&key);
+        Ok((Outcome::Success, success(&Copies { key, copies })))
+    };
+    Ok(call.http.answer(ClientCall::Copies, work).await)
+}
+
+fn shown(copy: &KeyCopy) -> MemberCopy<'_> {
+    MemberCopy {
+        member: Id(copy.member.id),
+        http_addr: &copy.member.http_addr,
+        state: match copy.state {
             CopyState::Newest => "newest",
             CopyState::Behind => "behind",
             CopyState::Unknown => "unknown",
         },
-        "value": value.as_ref().filter(|value| value.is_written()).map(JsonValue::of),
-        "timestamp": timestamp.map(time_text),
-        "removed": is_removed,
-        "expires": expires.map(time_text),
-        "error": error,
-    })
+        value: copy.value.as_ref().filter(|value| value.is_written()).map(JsonValue::of),
+        timestamp: copy.timestamp.map(Time),
+        removed: copy.is_removed,
+        expires: copy.expires.map(Time),
+        error: copy.error.as_deref(),
+    }
 }
 
-pub(crate) async fn access(
-    State(http_api): State<Arc<HttpApi>>,
-    request: Request,
-) -> Response<ResponseBody> {
-    let client = client_of(&request);
-    let access = client.access();
-    let prefixes = Some(access.prefixes()).filter(|prefixes| !prefixes.is_empty());
-    success(json!({
-        "role": access.role().as_str(),
-        "name": access.name(),
-        "prefixes": prefixes,
-        "deny": access.denied(),
-        "needs_token": http_api.guard.needs_token(),
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Access<'a> {
+    #[schemars(extend("enum" = Role::ALL.map(Role::as_str)))]
+    role: &'static str,
+    name: Option<&'a str>,
+    prefixes: Option<&'a [String]>,
+    deny: &'a [String],
+    needs_token: bool,
+}
+
+pub(super) async fn access(call: Call) -> Reply {
+    let access = call.client.access();
+    Ok(success(&Access {
+        role: access.role().as_str(),
+        name: access.name(),
+        prefixes: Some(access.prefixes()).filter(|prefixes| !prefixes.is_empty()),
+        deny: access.denied(),
+        needs_token: call.http.guard.needs_token(),
     }))
 }
 
-pub(crate) async fn slow_requests(
-    State(http_api): State<Arc<HttpApi>>,
-    request: Request,
-) -> Response<ResponseBody> {
+#[derive(Serialize, JsonSchema)]
+pub(super) struct SlowRequests {
+    requests: Vec<SlowRequest>,
+}
+
+pub(super) async fn slow_requests(call: Call) -> Reply {
     // A hash tells whether a guess of a key is right.
-    let sees_all_keys = client_of(&request).access().prefixes().is_empty();
-    success(json!({ "requests": http_api.metrics.slow_log.recent(sees_all_keys) }))
+    let sees_all_keys = call.client.access().prefixes().is_empty();
+    Ok(success(&SlowRequests { requests: call.http.metrics.slow_log.recent(sees_all_keys) }))
 }
 
-pub(crate) async fn config(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
-    let Some(settings) = http_api.api.settings() else {
-        let message = "settings are not available: this node is embedded in another program";
-        return render::refusal(&ApiError::new(Code::NotFound, message));
-    };
-    let settings: Json = serde_json::from_str(&settings).unwrap_or_default();
-    success(json!({ "settings": settings }))
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Config {
+    settings: BTreeMap<String, Setting>,
 }
 
-/// A response with these fields after the status.
-fn success(fields: Json) -> Response<ResponseBody> {
-    let mut all = serde_json::Map::from_iter([("status".to_owned(), "success".into())]);
-    if let Json::Object(fields) = fields {
-        all.extend(fields);
-    }
-    render::document(Json::Object(all).to_string().into())
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct Setting {
+    /// The flag, variable or file that set it.
+    name: Option<String>,
+    source: String,
+    /// Of any type.
+    value: serde_json::Value,
+}
+
+pub(super) async fn config(call: Call) -> Reply {
+    let message = "settings are not available: this node is embedded in another program";
+    let text = call.http.api.settings().ok_or_else(|| ApiError::new(Code::NotFound, message))?;
+    Ok(success(&Config { settings: serde_json::from_str(&text).unwrap_or_default() }))
 }

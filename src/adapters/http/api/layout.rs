@@ -1,11 +1,7 @@
 //! `GET /layout` and `POST /layout`: which nodes hold which partitions.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
 use axum::http::Response;
 
-use crate::adapters::clients::errors::ApiError;
 use crate::adapters::http::json::layout::{
     LayoutAnswer, MoveAnswer, NodeAnswer, ShardAnswer, parse_change,
 };
@@ -14,30 +10,24 @@ use crate::domain::layout::{Layout, Move, NodeUse, ShardId};
 use crate::domain::{MemberState, NodeId};
 use crate::ports::{ClientApi, ClusterStatus, LayoutChange, LayoutStatus, NodeLayoutStatus};
 
-use super::http_api::HttpApi;
+use super::call::{Call, Reply};
 
-pub(crate) async fn show(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
-    let status = http_api.api.layout_api().status().await;
-    respond(&answer(&*http_api.api, &status))
+pub(super) async fn show(call: Call) -> Reply {
+    let status = call.http.api.layout_api().status().await;
+    Ok(respond(&answer(&*call.http.api, &status)))
 }
 
-pub(crate) async fn change(
-    State(http_api): State<Arc<HttpApi>>,
-    request: Request,
-) -> Response<ResponseBody> {
-    let work = async {
-        let api = &*http_api.api;
-        let (change, is_dry_run) = parse_change(&http_api.whole_body(request).await?.0)?;
-        let converts = matches!(change, LayoutChange::Copies(_)) && !api.layout().is_partitioned();
-        let cross_slot = if converts { Some(api.cross_slot().await) } else { None };
-        let status = api.layout_api().change(change, is_dry_run).await?;
-        Ok::<_, ApiError>(respond(&LayoutAnswer { cross_slot, ..answer(api, &status) }))
-    };
-    work.await.unwrap_or_else(|refusal| render::refusal(&refusal))
+pub(super) async fn change(call: Call) -> Reply {
+    let api = &*call.http.api;
+    let (change, is_dry_run) = parse_change(&call.json().await?.0)?;
+    let converts = matches!(change, LayoutChange::Copies(_)) && !api.layout().is_partitioned();
+    let cross_slot = if converts { Some(api.cross_slot().await) } else { None };
+    let status = api.layout_api().change(change, is_dry_run).await?;
+    Ok(respond(&LayoutAnswer { cross_slot, ..answer(api, &status) }))
 }
 
 fn respond(answer: &LayoutAnswer) -> Response<ResponseBody> {
-    render::document(serde_json::to_vec(answer).unwrap_or_default().into())
+    render::document(serde_json::to_vec(answer).unwrap_or_default())
 }
 
 fn answer(api: &dyn ClientApi, status: &LayoutStatus) -> LayoutAnswer {

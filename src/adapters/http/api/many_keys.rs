@@ -5,23 +5,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use axum::extract::{Request, State};
-use axum::http::Response;
 use futures_util::{StreamExt, stream};
+use schemars::JsonSchema;
+use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::adapters::clients::access::AuthorizedClient;
 use crate::adapters::clients::errors::{ApiError, Code};
 use crate::adapters::clients::metrics::{ClientCall, Outcome};
-use crate::adapters::http::json::fields::DataRequest;
-use crate::adapters::http::json::many_fields::{parse_batch, parse_count, parse_listing};
-use crate::adapters::http::json::member_fields::parse_members;
+use crate::adapters::entry_json::JsonBytes;
+use crate::adapters::http::json::fields::{Action, DataRequest};
+use crate::adapters::http::json::many_fields::{
+    parse_batch, parse_count, parse_listing, parse_members,
+};
 use crate::adapters::http::json::render;
-use crate::adapters::http::json::render::{ResponseBody, WorstStatus};
+use crate::adapters::http::json::render::WorstStatus;
 use crate::adapters::http::json::status::status;
 use crate::adapters::http::request::limits::SizeLimits;
 use crate::domain::{Key, Role};
 
+use super::call::{Call, Reply};
 use super::http_api::{HttpApi, outcome};
 
 /// How many keys of a batch are worked on at a time.
@@ -36,30 +38,26 @@ pub(crate) const MAX_BATCHES: usize = 64;
 /// How long a batch waits for its turn.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) async fn batch(
-    State(http_api): State<Arc<HttpApi>>,
-    request: Request,
-) -> Response<ResponseBody> {
-    let (client, limits) = (client_of(&request), SizeLimits::of(request.headers()));
-    let body = http_api.whole_body(request).await;
+pub(super) async fn batch(call: Call) -> Reply {
+    let body = call.json().await;
     let work = async {
         // `_room` holds the memory of the body until the request is answered.
         let (bytes, _room) = body?;
-        let requests = parse_batch(&bytes, limits)?;
+        let requests = parse_batch(&bytes, SizeLimits::of(&call.head.headers))?;
         for request in &requests {
-            client.check_key(request.key())?;
-            if !matches!(request, DataRequest::Get(..)) {
-                client.check_role(Role::Write)?;
+            call.client.check_key(&request.key)?;
+            if request.action != Action::Get {
+                call.client.check_role(Role::Write)?;
             }
         }
-        let turn = Arc::clone(&http_api.batches).acquire_owned();
+        let turn = Arc::clone(&call.http.batches).acquire_owned();
         let Ok(Ok(turn)) = timeout(TURN_TIMEOUT, turn).await else {
             return Err(ApiError::new(Code::Overloaded, "there are too many batches"));
         };
-        let (outcomes, bodies) = carry_out(&http_api, requests).await;
+        let (outcomes, bodies) = carry_out(&call.http, requests).await;
         Ok((batch_outcome(&outcomes), render::batch(worst_status(&outcomes), &bodies, turn)))
     };
-    http_api.answer(ClientCall::Batch, work).await
+    Ok(call.http.answer(ClientCall::Batch, work).await)
 }
 
 /// How a batch counts in the metrics. A refusal counts only if the node is the cause, as with `memory_full`. Others,
@@ -85,7 +83,7 @@ fn worst_status(outcomes: &[Outcome]) -> WorstStatus {
 async fn carry_out(http_api: &HttpApi, requests: Vec<DataRequest>) -> (Vec<Outcome>, Vec<Vec<u8>>) {
     let mut by_key: BTreeMap<Key, Vec<(usize, DataRequest)>> = BTreeMap::new();
     for (place, request) in requests.into_iter().enumerate() {
-        by_key.entry(request.key().whole()).or_default().push((place, request));
+        by_key.entry(request.key.whole()).or_default().push((place, request));
     }
     let sent = AtomicUsize::new(0);
     let sent = &sent;
@@ -111,8 +109,8 @@ async fn carry_out_one(
 ) -> (Outcome, Vec<u8>) {
     let max_bytes = MAX_RESPONSE_BYTES.min(http_api.options.reply_budget().room());
     let is_full = || sent.load(Ordering::Relaxed) >= max_bytes;
-    let is_read = matches!(request, DataRequest::Get(..));
-    let returns_value = is_read || matches!(request, DataRequest::Remove(..));
+    let is_read = request.action == Action::Get;
+    let returns_value = is_read || request.action == Action::Remove;
     let refused = || {
         let message = "the response is full; repeat this operation in another request";
         Err(ApiError::new(Code::TooLarge, message))
@@ -133,54 +131,51 @@ async fn carry_out_one(
     }
 }
 
-pub(crate) async fn members(
-    State(http_api): State<Arc<HttpApi>>,
-    request: Request,
-) -> Response<ResponseBody> {
-    let (client, limits) = (client_of(&request), SizeLimits::of(request.headers()));
-    let body = http_api.whole_body(request).await;
+pub(super) async fn members(call: Call) -> Reply {
+    let body = call.json().await;
     let work = async {
         let (listing, options) = parse_members(&body?.0)?;
-        limits.check(&listing.key)?;
-        client.check_key(&listing.key)?;
+        SizeLimits::of(&call.head.headers).check(&listing.key)?;
+        call.client.check_key(&listing.key)?;
         let key = listing.key.clone();
-        let page = http_api.api.members(listing, options).await?;
+        let page = call.http.api.members(listing, options).await?;
         Ok((outcome(page.answer.verdict), render::members(&key, &page)))
     };
-    http_api.answer(ClientCall::Members, work).await
+    Ok(call.http.answer(ClientCall::Members, work).await)
 }
 
-pub(crate) async fn list(
-    State(http_api): State<Arc<HttpApi>>,
-    request: Request,
-) -> Response<ResponseBody> {
-    let client = client_of(&request);
-    let body = http_api.whole_body(request).await;
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Keys<'a> {
+    keys: Vec<JsonBytes<'a>>,
+    /// The cursor of the next page; null at the end.
+    next: Option<String>,
+}
+
+pub(super) async fn list(call: Call) -> Reply {
+    let body = call.json().await;
     let work = async {
         let listing = parse_listing(&body?.0)?;
-        client.check_prefix(&listing.prefix)?;
-        let page = http_api.api.list(listing).await?;
-        Ok((Outcome::Success, render::keys(&page)))
+        call.client.check_prefix(&listing.prefix)?;
+        let page = call.http.api.list(listing).await?;
+        let keys = page.keys.iter().map(|key| JsonBytes::of_bytes(key.as_bytes())).collect();
+        let next = page.next.map(|next| next.to_string());
+        Ok((Outcome::Success, render::success(&Keys { keys, next })))
     };
-    http_api.answer(ClientCall::Keys, work).await
+    Ok(call.http.answer(ClientCall::Keys, work).await)
 }
 
-pub(crate) async fn count(
-    State(http_api): State<Arc<HttpApi>>,
-    request: Request,
-) -> Response<ResponseBody> {
-    let client = client_of(&request);
-    let body = http_api.whole_body(request).await;
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Count {
+    count: u64,
+}
+
+pub(super) async fn count(call: Call) -> Reply {
+    let body = call.json().await;
     let work = async {
         let prefix = parse_count(&body?.0)?;
-        client.check_prefix(&prefix)?;
-        let count = http_api.api.count(prefix).await?;
-        Ok((Outcome::Success, render::count(count)))
+        call.client.check_prefix(&prefix)?;
+        let count = call.http.api.count(prefix).await?;
+        Ok((Outcome::Success, render::success(&Count { count })))
     };
-    http_api.answer(ClientCall::Count, work).await
-}
-
-/// The client that was authorized for this request.
-pub(crate) fn client_of(request: &Request) -> AuthorizedClient {
-    request.extensions().get().cloned().unwrap_or(AuthorizedClient::ANYBODY)
+    Ok(call.http.answer(ClientCall::Count, work).await)
 }

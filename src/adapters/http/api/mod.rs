@@ -1,16 +1,18 @@
-//! The calls of the API. `routes` lists them, `http_api`, `operators` and `inspect` carry them out, `openapi` describes them.
+//! The calls of the API. `routes` lists them, `service` routes requests to them, and `openapi` describes them.
+//! `http_api` and `call` hold what they share. The other files are their handlers.
 
-pub(crate) mod data_request;
-pub(crate) mod http_api;
-pub(crate) mod inspect;
+mod call;
+mod data_request;
+mod events;
+mod http_api;
+mod inspect;
 mod layout;
-pub(crate) mod many_keys;
-pub(crate) mod openapi;
-pub(crate) mod operators;
-mod patterns;
-pub(crate) mod raw_values;
-pub(crate) mod routes;
-mod schemas;
+mod many_keys;
+mod openapi;
+mod operators;
+mod raw_values;
+mod route;
+mod routes;
 pub(crate) mod service;
 mod transfer;
-pub(crate) mod watch;
+mod watch;

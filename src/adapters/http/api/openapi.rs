@@ -1,34 +1,45 @@
 //! The `OpenAPI` 3.1 description of the API, served at `GET /openapi.json`.
 //!
-//! It is built from the lists that the code itself uses: routes, codes and their statuses, limits. Responses are
-//! written by hand (see `render`), so there are no types to derive schemas from. Tests compare each schema with real
-//! requests and responses. A node at its limits may answer any call as described under
-//! `default`.
+//! It is built from the table of routes. `schemars` derives the schemas from the types that parse requests and write
+//! responses, so their doc comments are public. A node at its limits may answer any call as described under `default`.
 
-use std::sync::LazyLock;
+use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
-use bytes::Bytes;
+use schemars::SchemaGenerator;
+use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 use crate::adapters::clients::errors::Code;
-use crate::adapters::http::json::option_fields::{MAX_TIMEOUT_MS, MAX_TTL_MS};
-use crate::adapters::http::json::status::status as status_of;
+use crate::adapters::http::json::render::Refusal;
+use crate::adapters::http::json::status::status;
 use crate::adapters::http::request::guard::RequiredAccess;
 use crate::adapters::http::request::limits::MAX_KEY_BYTES;
 
-use super::raw_values::VALUES_PATH;
-use super::routes::{Content, ROUTES, Route, WATCH_PATH};
-use super::schemas::schemas;
+use super::route::{self, Content, Route};
 
-/// The description as JSON text. It is made when it is asked for first, because that takes 2 MB.
-pub(crate) fn document() -> Bytes {
-    static DOCUMENT: LazyLock<Bytes> =
-        LazyLock::new(|| serde_json::to_vec(&described()).unwrap_or_default().into());
-    DOCUMENT.clone()
-}
-
-fn described() -> Value {
+pub(super) fn describe(routes: &[Route]) -> Value {
+    let settings = SchemaSettings::draft2020_12()
+        .with(|it| it.definitions_path = "/components/schemas".into());
+    let mut requests = settings.clone().for_deserialize().into_generator();
+    let mut replies = settings.for_serialize().into_generator();
+    let mut paths = BTreeMap::<_, Map<_, _>>::new();
+    for route in routes {
+        let mut operation = json!({
+            "operationId": route.id,
+            "summary": route.summary,
+            "parameters": parameters(route, &mut requests),
+            "responses": responses(route, &mut replies),
+        });
+        if let (Some((body, required)), Some(fields)) = (route.request, operation.as_object_mut()) {
+            let body = json!({ "required": required, "content": content(body, &mut requests) });
+            fields.insert("requestBody".into(), body);
+        }
+        let methods = paths.entry(route.path.replace("{*key}", "{key}")).or_default();
+        methods.insert(route.method.as_str().to_ascii_lowercase(), operation);
+    }
+    let mut schemas = requests.take_definitions(true);
+    schemas.extend(replies.take_definitions(true));
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -38,11 +49,11 @@ fn described() -> Value {
             "description": "Calls take and return JSON, except where a path has another media type. docs/api.md explains the calls with examples.",
             "license": { "name": "MIT", "identifier": "MIT" },
         },
-        "paths": paths(),
+        "paths": paths,
         // The token is optional, because a node may have none.
         "security": [{}, { "token": [] }],
         "components": {
-            "schemas": schemas(),
+            "schemas": schemas,
             "securitySchemes": { "token": {
                 "type": "http",
                 "scheme": "bearer",
@@ -73,61 +84,53 @@ fn described() -> Value {
                 "description": format!("1 to {MAX_KEY_BYTES} bytes, percent-encoded. May contain slashes."),
                 "schema": { "type": "string", "minLength": 1, "maxLength": MAX_KEY_BYTES },
             },
-            "Quorum": {
-                "name": "quorum",
-                "in": "query",
-                "description": "A number of nodes, majority or all, instead of the configured quorum.",
-                "schema": { "type": "string", "pattern": "^([1-9][0-9]{0,8}|majority|all)$" },
-            },
-            "Timeout": {
-                "name": "timeout_ms",
-                "in": "query",
-                "description": "Instead of the configured timeout.",
-                "schema": { "type": "integer", "minimum": 1, "maximum": MAX_TIMEOUT_MS },
-            },
-            "Ttl": {
-                "name": "ttl_ms",
-                "in": "query",
-                "description": "Milliseconds until the key expires.",
-                "schema": { "type": "integer", "minimum": 1, "maximum": MAX_TTL_MS },
-            },
-            "Prefix": {
-                "name": "prefix",
-                "in": "query",
-                "description": "Only keys that begin with this, percent-encoded.",
-                "schema": { "type": "string" },
-            },
-            "From": {
-                "name": "from",
-                "in": "query",
-                "description": "start: first all keys that exist.",
-                "schema": { "type": "string", "enum": ["now", "start"] },
-            },
             "LastEventId": {
                 "name": "last-event-id",
                 "in": "header",
                 "description": "The id of the last event. The node continues there, or sends a reset.",
                 "schema": { "type": "string" },
-            },
-            "Consistency": {
-                "name": "consistency",
-                "in": "query",
-                "schema": { "type": "string", "enum": ["default", "confirmed"] },
             } },
         },
     })
 }
 
-fn paths() -> Value {
-    let mut paths = Map::new();
-    for route in ROUTES {
-        let methods =
-            paths.entry(route.path.replace("{*key}", "{key}")).or_insert_with(|| json!({}));
-        if let Some(methods) = methods.as_object_mut() {
-            methods.insert(route.method.to_ascii_lowercase(), operation(route));
-        }
+fn content((media_type, schema): Content, types: &mut SchemaGenerator) -> Value {
+    json!({ media_type: { "schema": schema(types) } })
+}
+
+/// The parameters outside of the body. Calls with JSON have their options there.
+fn parameters(route: &Route, types: &mut SchemaGenerator) -> Vec<Value> {
+    let shared = |name| json!({ "$ref": format!("#/components/parameters/{name}") });
+    let mut all = vec![shared("RequestId")];
+    all.extend(route.path.ends_with("{*key}").then(|| shared("Key")));
+    all.extend((route.id == "watch").then(|| shared("LastEventId")));
+    for (name, schema) in &route.query {
+        all.push(json!({ "name": name, "in": "query", "schema": schema(types) }));
     }
-    paths.into()
+    all
+}
+
+fn responses(route: &Route, types: &mut SchemaGenerator) -> Map<String, Value> {
+    let (done, error) = (content(route.response, types), content(route::json::<Refusal>(), types));
+    let header = |name| json!({ "$ref": format!("#/components/headers/{name}") });
+    let headers = BTreeMap::from([("x-request-id", header("RequestId"))]);
+    let done = json!({ "description": "Done.", "headers": headers, "content": done });
+    let other = json!({ "description": "Nothing was done; `code` says why.", "content": error });
+    let mut all = Map::from_iter([("200".into(), done), ("default".into(), other)]);
+    let mut by_status = BTreeMap::<_, Vec<_>>::new();
+    for code in errors(route) {
+        by_status.entry(status(code)).or_default().push(code.as_str());
+    }
+    for (status, codes) in by_status {
+        let mut headers = headers.clone();
+        if status == StatusCode::SERVICE_UNAVAILABLE {
+            headers.insert("retry-after", header("RetryAfter"));
+        }
+        let description = format!("Nothing was done: `{}`.", codes.join("`, `"));
+        let response = json!({ "description": description, "headers": headers, "content": error });
+        all.insert(status.as_str().into(), response);
+    }
+    all
 }
 
 /// The errors of access control and of reading a body, and those of the call itself.
@@ -150,83 +153,15 @@ fn errors(route: &Route) -> Vec<Code> {
     errors
 }
 
-fn content(response: Content) -> Value {
-    match response {
-        Content::Schema(name) => of(name),
-        Content::Object => json!({ "application/json": { "schema": { "type": "object" } } }),
-        Content::Text(media_type) => json!({ media_type: { "schema": { "type": "string" } } }),
-        Content::Bytes => json!({ "application/octet-stream": { "schema": {} } }),
-    }
-}
-
-/// Content of type JSON with this schema.
-fn of(schema: &str) -> Value {
-    json!({ "application/json": { "schema": reference(schema) } })
-}
-
-pub(super) fn reference(schema: &str) -> Value {
-    json!({ "$ref": format!("#/components/schemas/{schema}") })
-}
-
-fn operation(route: &Route) -> Value {
-    let (response, refusals) = (content(route.response), errors(route));
-    let headers = json!({ "x-request-id": { "$ref": "#/components/headers/RequestId" } });
-    let mut responses = Map::new();
-    let done = json!({ "description": "Done.", "headers": headers, "content": response });
-    responses.insert("200".into(), done);
-    for code in Code::ALL {
-        let status = status_of(code);
-        if !refusals.contains(&code) || responses.contains_key(status.as_str()) {
-            continue;
-        }
-        let same = refusals.iter().filter(|other| status_of(**other) == status);
-        let codes = same.map(|code| format!("`{}`", code.as_str())).collect::<Vec<_>>().join(", ");
-        let mut headers = headers.clone();
-        if let (StatusCode::SERVICE_UNAVAILABLE, Some(headers)) = (status, headers.as_object_mut())
-        {
-            let header = json!({ "$ref": "#/components/headers/RetryAfter" });
-            headers.insert("retry-after".into(), header);
-        }
-        let description = format!("Nothing was done: {codes}.");
-        responses.insert(
-            status.as_str().into(),
-            json!({ "description": description, "headers": headers, "content": of("Error") }),
-        );
-    }
-    let other = "Nothing was done; `code` says why.";
-    responses.insert("default".into(), json!({ "description": other, "content": of("Error") }));
-    let mut operation = json!({
-        "operationId": route.id,
-        "summary": route.summary,
-        "parameters": parameters(route),
-        "responses": responses,
-    });
-    if let (Some(body), Some(fields)) = (route.request, operation.as_object_mut()) {
-        let is_optional = matches!(route.path, "/keys" | "/count" | "/export" | VALUES_PATH);
-        let body = json!({ "required": !is_optional, "content": content(body) });
-        fields.insert("requestBody".into(), body);
-    }
-    operation
-}
-
-/// The parameters outside of the body. Calls with JSON have their options there.
-fn parameters(route: &Route) -> Value {
-    let mut names = vec!["RequestId"];
-    if route.path == VALUES_PATH {
-        names.extend(["Key", "Quorum", "Timeout"]);
-        names.push(if route.method == "GET" { "Consistency" } else { "Ttl" });
-    }
-    if route.path == WATCH_PATH {
-        names.extend(["Prefix", "From", "LastEventId"]);
-    }
-    let reference = |name| json!({ "$ref": format!("#/components/parameters/{name}") });
-    names.into_iter().map(reference).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::http::json::{fields, many_fields, member_fields};
+    use crate::adapters::http::json::option_fields::MAX_TIMEOUT_MS;
+    use crate::adapters::http::json::{fields, many_fields};
+
+    fn described() -> Value {
+        describe(&crate::adapters::http::api::routes::routes())
+    }
 
     /// To update it, run `LALLY_TEST_OPENAPI=1 cargo test --lib openapi` and check the difference.
     #[test]
@@ -272,10 +207,10 @@ mod tests {
             match name {
                 "GetRequest" => fields::parse_get(&bytes).map(drop),
                 "AddRequest" => fields::parse_write(&bytes).map(drop),
-                "RemoveRequest" => fields::parse_key(&bytes).map(drop),
+                "RemoveRequest" => fields::parse_remove(&bytes).map(drop),
                 "ExpireRequest" => fields::parse_expire(&bytes).map(drop),
-                "IncrementRequest" => member_fields::parse_increment(&bytes).map(drop),
-                "MembersRequest" => member_fields::parse_members(&bytes).map(drop),
+                "IncrementRequest" => fields::parse_increment(&bytes).map(drop),
+                "MembersRequest" => many_fields::parse_members(&bytes).map(drop),
                 "BatchRequest" => many_fields::parse_batch(
                     &bytes,
                     crate::adapters::http::request::limits::SizeLimits::Http,
@@ -290,10 +225,12 @@ mod tests {
                 _ => fields::parse_id(&bytes).map(drop),
             }
         };
-        let schemas = schemas();
-        let schemas = schemas.as_object().unwrap();
-        let requests: Vec<_> =
-            schemas.iter().filter(|(name, _)| name.ends_with("Request")).collect();
+        let described = described();
+        let schemas = described["components"]["schemas"].as_object().unwrap();
+        let requests: Vec<_> = schemas
+            .iter()
+            .filter(|(name, _)| name.ends_with("Request") && *name != "SlowRequest")
+            .collect();
         assert_eq!(requests.len(), 14);
         for (name, schema) in requests {
             let mut properties = schema["properties"].as_object().unwrap().clone();
@@ -307,8 +244,9 @@ mod tests {
             for field in properties.keys() {
                 let mut less = whole.clone();
                 less.remove(field);
-                let required = schema["required"].as_array().unwrap().contains(&json!(field))
-                    || (name == "AddRequest" && field == "value");
+                let required =
+                    schema["required"].as_array().is_some_and(|all| all.contains(&json!(field)))
+                        || (name == "AddRequest" && field == "value");
                 assert_eq!(takes(name, &less.into()).is_err(), required, "{name} without {field}");
             }
             let mut more = whole;

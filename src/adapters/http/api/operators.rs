@@ -1,119 +1,94 @@
-//! The calls for operators, probes and tools.
+//! The calls for operators, probes and tools. Except for `/nodes`, they are not limited by `max_in_flight`, because
+//! they are needed most when the node is overloaded.
 
-use std::sync::Arc;
-
-use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::http::{HeaderValue, Response, header};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::adapters::clients::errors::{ApiError, Code};
 use crate::adapters::clients::metrics::{ClientCall, Outcome};
-use crate::adapters::http::json::render::ResponseBody;
-use crate::adapters::http::json::{render, render_cluster};
+use crate::adapters::http::json::fields::{parse_heir, parse_id, parse_level};
+use crate::adapters::http::json::render::{Done, Id, success, with_media_type};
+use crate::adapters::http::json::render_cluster::Cluster;
 use crate::adapters::http::metrics::exporter::CONTENT_TYPE;
-use crate::adapters::http::request::guard::no_such_path;
-use crate::adapters::transfer;
 use crate::domain::Forgotten;
+use crate::ports;
 
-use super::http_api::HttpApi;
-use super::openapi;
+use super::call::{Call, Reply};
 
-pub(crate) async fn nodes(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
-    let work = async { Ok((Outcome::Success, render_cluster::nodes(&http_api.api.nodes()))) };
-    http_api.answer(ClientCall::Nodes, work).await
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Nodes {
+    nodes: Vec<String>,
 }
 
-// The calls for operators below are not limited by `max_in_flight`, because they are needed most when the node is
-// overloaded.
-
-pub(crate) async fn health() -> Response<ResponseBody> {
-    render::success_with_message("The process is running.")
+pub(super) async fn nodes(call: Call) -> Reply {
+    let work = async { Ok((Outcome::Success, success(&Nodes { nodes: call.http.api.nodes() }))) };
+    Ok(call.http.answer(ClientCall::Nodes, work).await)
 }
 
-pub(crate) async fn readiness(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
-    match http_api.api.readiness() {
-        Ok(None) => render::success_with_message("The node is ready."),
-        Ok(Some(trouble)) => {
-            render::success_with_message(&format!("The node is ready, but {trouble}."))
-        }
-        Err(reason) => render::refusal(&ApiError::new(Code::NotReady, reason)),
-    }
+pub(super) async fn health(_: Call) -> Reply {
+    Ok(success(&Done { message: "The process is running." }))
 }
 
-pub(crate) async fn cluster(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
-    render_cluster::cluster(&http_api.api.cluster(), http_api.api.layout().copies)
+pub(super) async fn readiness(call: Call) -> Reply {
+    let trouble = call.http.api.readiness().map_err(|why| ApiError::new(Code::NotReady, why))?;
+    let but = trouble.map(|trouble| format!(", but {trouble}")).unwrap_or_default();
+    Ok(success(&Done { message: &format!("The node is ready{but}.") }))
 }
 
-pub(crate) async fn failover(
-    State(http_api): State<Arc<HttpApi>>,
-    request: Request,
-) -> Response<ResponseBody> {
-    match http_api.failover(request).await {
-        Ok(home) => render_cluster::failover(home),
-        Err(refusal) => render::refusal(&refusal),
-    }
+pub(super) async fn cluster(call: Call) -> Reply {
+    Ok(success(&Cluster::of(&call.http.api.cluster(), call.http.api.layout().copies)))
 }
 
-pub(crate) async fn forget(
-    State(http_api): State<Arc<HttpApi>>,
-    request: Request,
-) -> Response<ResponseBody> {
-    match http_api.forget(request).await {
-        Ok(Forgotten::Now(_)) => render::success_with_message("The member is forgotten."),
-        Ok(Forgotten::Before) => render::success_with_message("The member was already forgotten."),
-        Err(refusal) => render::refusal(&refusal),
-    }
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Failover {
+    home: Id,
+    term: u64,
 }
 
-pub(crate) async fn compact_log(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
-    match http_api.api.compact_log().await {
-        Ok(compacted) => render_cluster::compacted(&compacted),
-        Err(error) => render::refusal(&error.into()),
-    }
+pub(super) async fn failover(call: Call) -> Reply {
+    let home = call.http.api.failover(parse_heir(&call.json().await?.0)?).await?;
+    Ok(success(&Failover { home: Id(home.node), term: home.term }))
 }
 
-pub(crate) async fn set_log_level(
-    State(http_api): State<Arc<HttpApi>>,
-    request: Request,
-) -> Response<ResponseBody> {
-    match http_api.set_log_level(request).await {
-        Ok(()) => render::success_with_message("The log level is changed."),
-        Err(refusal) => render::refusal(&refusal),
-    }
+pub(super) async fn forget(call: Call) -> Reply {
+    let message = match call.http.api.forget(parse_id(&call.json().await?.0)?).await? {
+        Forgotten::Now(_) => "The member is forgotten.",
+        Forgotten::Before => "The member was already forgotten.",
+    };
+    Ok(success(&Done { message }))
 }
 
-pub(crate) async fn backup(State(http_api): State<Arc<HttpApi>>) -> Response<Body> {
-    match transfer::backup::begin(http_api.api.as_ref()).await {
-        Ok(stream) => render_cluster::backup(stream),
-        Err(error) => render::refusal(&error.into()).map(Body::new),
-    }
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Compacted {
+    records: u64,
+    bytes_before: u64,
+    bytes_after: u64,
+    message: &'static str,
 }
 
-pub(crate) async fn safe_to_stop(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
-    render_cluster::stop_risks(&http_api.api.stop_risks())
+pub(super) async fn compact_log(call: Call) -> Reply {
+    let ports::Compacted { records, bytes_before, bytes_after } =
+        call.http.api.compact_log().await?;
+    Ok(success(&Compacted { records, bytes_before, bytes_after, message: "The log is compacted." }))
 }
 
-pub(crate) async fn scrape(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::from(http_api.exporter.render()));
-    let content_type = HeaderValue::from_static(CONTENT_TYPE);
-    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-    response
+pub(super) async fn set_log_level(call: Call) -> Reply {
+    let set = call.http.api.set_log_level(parse_level(&call.json().await?.0)?);
+    set.map_err(|error| ApiError::new(Code::NotFound, error.to_string()))?;
+    Ok(success(&Done { message: "The log level is changed." }))
 }
 
-pub(crate) async fn description() -> Response<ResponseBody> {
-    render::document(openapi::document())
+#[derive(Serialize, JsonSchema)]
+pub(super) struct StopCheck {
+    safe: bool,
+    reasons: Vec<String>,
 }
 
-pub(crate) async fn not_found(State(http_api): State<Arc<HttpApi>>) -> Response<ResponseBody> {
-    http_api.answer(ClientCall::Other, async { Err(no_such_path()) }).await
+pub(super) async fn safe_to_stop(call: Call) -> Reply {
+    let reasons: Vec<_> = call.http.api.stop_risks().iter().map(ToString::to_string).collect();
+    Ok(success(&StopCheck { safe: reasons.is_empty(), reasons }))
 }
 
-/// The router adds the `Allow` header.
-pub(crate) async fn method_not_allowed(
-    State(http_api): State<Arc<HttpApi>>,
-) -> Response<ResponseBody> {
-    let message = "method not allowed for this path; the Allow header lists the allowed methods";
-    http_api
-        .answer(ClientCall::Other, async { Err(ApiError::new(Code::MethodNotAllowed, message)) })
-        .await
+pub(super) async fn scrape(call: Call) -> Reply {
+    Ok(with_media_type(CONTENT_TYPE, call.http.exporter.render().into()))
 }

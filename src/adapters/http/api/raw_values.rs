@@ -12,7 +12,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::adapters::clients::errors::{ApiError, Code};
 use crate::adapters::entry_json::time_text;
-use crate::adapters::http::json::fields::Write;
+use crate::adapters::http::json::fields::{Action, DataRequest};
 use crate::adapters::http::json::option_fields::{MAX_TIMEOUT_MS, MAX_TTL_MS};
 use crate::adapters::http::json::render::ResponseBody;
 use crate::adapters::http::request::headers::find_header;
@@ -30,12 +30,16 @@ const EXPIRES: HeaderName = HeaderName::from_static("lally-expires");
 const STATUS: HeaderName = HeaderName::from_static("lally-status");
 
 /// Parses the target of a read.
-pub(crate) fn parse_get(target: &Uri) -> Result<(Key, RequestOptions), ApiError> {
-    Ok((key(target)?, options(target, true)?))
+pub(crate) fn parse_get(target: &Uri) -> Result<DataRequest, ApiError> {
+    Ok(DataRequest { key: key(target)?, action: Action::Get, options: options(target, true)? })
 }
 
 /// Parses a write. The value is text if its media type says so, and otherwise binary.
-pub(crate) fn parse_put(target: &Uri, headers: &HeaderMap, body: &[u8]) -> Result<Write, ApiError> {
+pub(crate) fn parse_put(
+    target: &Uri,
+    headers: &HeaderMap,
+    body: &[u8],
+) -> Result<DataRequest, ApiError> {
     let media_type =
         find_header(headers, &header::CONTENT_TYPE).and_then(|given| given.to_str().ok());
     let is_text = media_type.is_some_and(|given| {
@@ -45,7 +49,8 @@ pub(crate) fn parse_put(target: &Uri, headers: &HeaderMap, body: &[u8]) -> Resul
     let not_text = "the content type is text, but the body is not UTF-8; send it as \
                     application/octet-stream";
     let value = Value::of_kind(kind, body).ok_or_else(|| ApiError::bad_request(not_text))?;
-    Ok(Write { key: key(target)?, value, options: options(target, false)?, is_plain: false })
+    let action = Action::Add { value, is_plain: false };
+    Ok(DataRequest { key: key(target)?, action, options: options(target, false)? })
 }
 
 /// The response to a read.
@@ -135,13 +140,13 @@ mod tests {
             ("/values/%ff%00", &[0xff, 0]),
             ("/values/%zz", b"%zz"),
         ] {
-            assert_eq!(parse_get(&target(path)).unwrap().0.as_bytes(), key, "{path}");
+            assert_eq!(parse_get(&target(path)).unwrap().key.as_bytes(), key, "{path}");
         }
     }
 
     #[test]
     fn options_are_in_the_query() {
-        let (_, options) =
+        let DataRequest { options, .. } =
             parse_get(&target("/values/k?quorum=majority&timeout_ms=5&consistency=confirmed"))
                 .unwrap();
         assert_eq!(options.quorum, Some(QuorumSpec::Majority));
@@ -156,14 +161,15 @@ mod tests {
 
     #[test]
     fn the_media_type_says_whether_a_value_is_text() {
+        let adds = |value| Action::Add { value, is_plain: false };
         let put = |media_type: Option<&str>, body: &[u8]| {
             let headers = media_type.map(|given| (header::CONTENT_TYPE, given.parse().unwrap()));
             parse_put(&target("/values/k"), &headers.into_iter().collect(), body)
         };
-        assert_eq!(put(None, b"a").unwrap().value, Value::binary(b"a"));
-        assert_eq!(put(Some("image/png"), b"a").unwrap().value, Value::binary(b"a"));
+        assert_eq!(put(None, b"a").unwrap().action, adds(Value::binary(b"a")));
+        assert_eq!(put(Some("image/png"), b"a").unwrap().action, adds(Value::binary(b"a")));
         for text in ["text/plain", "Text/html; charset=utf-8"] {
-            assert_eq!(put(Some(text), "é".as_bytes()).unwrap().value, Value::new("é"));
+            assert_eq!(put(Some(text), "é".as_bytes()).unwrap().action, adds(Value::new("é")));
             assert!(put(Some(text), &[0xff]).is_err());
         }
     }

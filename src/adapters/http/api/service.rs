@@ -1,33 +1,36 @@
 //! The HTTP API of a node as a service, which takes requests and returns responses.
 //!
-//! Nearly all requests are calls on data. They bypass the router, which allocates and copies for
-//! each request. That would be a tenth of the total cost of a read.
+//! The router has no layers and uses no extractors, because each would allocate for every request.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::future::ready;
 use std::sync::Arc;
 
+use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderValue, Request as RequestOf, Response, Uri, header};
-use bytes::Bytes;
-use http_body_util::Either;
-use hyper::body::Body as HttpBody;
+use axum::http::{HeaderValue, Response, Uri, header};
+use axum::routing::{MethodFilter, on_service};
+use futures_util::{FutureExt, TryFutureExt};
 use tokio::sync::Semaphore;
-use tower::{Service, ServiceExt};
+use tower::{Service, service_fn};
 
-use crate::adapters::clients::metrics::Metrics;
+use crate::adapters::clients::errors::{ApiError, Code};
+use crate::adapters::clients::metrics::{ClientCall, Metrics};
+use crate::adapters::clients::options::{ClientOptions, LiveOptions};
 use crate::adapters::http::console;
-use crate::adapters::http::json::render::ResponseBody;
 use crate::adapters::http::metrics::exporter::Exporter;
-use crate::adapters::http::request::guard::Guard;
+use crate::adapters::http::request::guard::{Guard, no_such_path};
 use crate::adapters::http::request::identity::Ids;
 use crate::adapters::http::request::origins;
-use crate::adapters::http::{ClientOptions, LiveOptions};
 use crate::ports::ClientApi;
 
+use super::call::{Call, Handler};
 use super::http_api::HttpApi;
 use super::many_keys::MAX_BATCHES;
-use super::routes;
+use super::route::{Route, Target};
+use super::routes::routes;
 
 /// The HTTP API of a node as a service, for programs with a server of their own. That server must limit connections
 /// and the time between requests. [`serve`](crate::adapters::http::serve) does both.
@@ -38,64 +41,106 @@ pub fn service(
 + Clone
 + Send
 + 'static {
-    let service = measured_service(api, options.into(), Guard::open(), Arc::default());
-    service.map_response(|response: Response<_>| response.map(Body::new))
+    measured_service(api, options.into(), Guard::open(), Arc::default())
 }
 
-/// The same for this type of request bodies, with these metrics.
-pub(crate) fn measured_service<B>(
+/// The same with this access control and these metrics.
+pub(crate) fn measured_service(
     api: Arc<dyn ClientApi>,
     options: LiveOptions,
     guard: Guard,
     metrics: Arc<Metrics>,
-) -> impl Service<
-    RequestOf<B>,
-    Response = Response<Either<ResponseBody, Body>>,
-    Error = Infallible,
-    Future: Send + 'static,
-> + Clone
+) -> impl Service<Request, Response = Response<Body>, Error = Infallible, Future: Send + 'static>
++ Clone
 + Send
-+ 'static
-where
-    B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
-{
++ 'static {
     let exporter = Exporter::new(Arc::clone(&metrics), Arc::clone(&api));
     let ids = Ids::default();
     let batches = Arc::new(Semaphore::new(MAX_BATCHES));
-    let http_api = Arc::new(HttpApi { api, options, guard, metrics, exporter, ids, batches });
-    let shared = Arc::new((routes::router(Arc::clone(&http_api)), http_api));
-    tower::service_fn(move |mut request: RequestOf<B>| {
-        let shared = Arc::clone(&shared);
-        async move {
-            let (router, http_api) = &*shared;
-            drop_trailing_slash(request.uri_mut());
-            let reader = http_api.guard.origins.reader(request.headers());
-            let route = routes::find(request.method(), request.uri().path());
-            let data_call = route.and_then(|route| route.data_call(request.method()));
-            let access = route.map(|route| route.access);
-            let page = match route {
-                None if http_api.options.initial().console => console::answer(&request),
-                _ => None,
-            };
-            let mut response = if let (Some(call), Some(access)) = (data_call, access) {
-                http_api.handle_data_request(call, access, request).await.map(Either::Left)
-            } else if let Some(page) = page {
-                page.map(Either::Left)
-            } else if reader.is_some() && origins::is_preflight(&request) {
-                origins::preflight_answer().map(Either::Right)
-            } else {
-                // Boxed, because nearly all requests do not need this future.
-                Box::pin(http_api.route_request(router, access, request)).await?.map(Either::Right)
-            };
-            origins::allow_origin(reader, response.headers_mut());
-            if http_api.metrics.connections.open.is_closed() {
+    let http = Arc::new(HttpApi { api, options, guard, metrics, exporter, ids, batches });
+    let mut router = router(&http);
+    let data = |route: Route| match route.target {
+        Target::Data(call) if !call.is_raw => Some((route.method, route.path, route.access, call)),
+        _ => None,
+    };
+    let data: Arc<[_]> = routes().into_iter().filter_map(data).collect();
+    service_fn(move |mut request: Request| {
+        drop_trailing_slash(request.uri_mut());
+        let response = if http.guard.origins.is_allowed_page(request.headers()) {
+            origins::call_with_cors(router.clone(), request).boxed().left_future()
+        } else if let Some(&(.., access, call)) =
+            data.iter().find(|it| it.1 == request.uri().path() && it.0 == request.method())
+        {
+            // Calls on one key bypass the router.
+            let http = Arc::clone(&http);
+            async move { Ok(http.handle_data_request(call, access, request).await.map(Body::new)) }
+                .boxed()
+                .left_future()
+        } else {
+            router.call(request).right_future()
+        };
+        let http = Arc::clone(&http);
+        response.map_ok(move |mut response| {
+            if http.metrics.connections.open.is_closed() {
                 response
                     .headers_mut()
                     .insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            Ok(response)
-        }
+            response
+        })
     })
+}
+
+fn router(http: &Arc<HttpApi>) -> Router {
+    let serve = |access, handler: Handler| {
+        let http = Arc::clone(http);
+        service_fn(move |request: Request| {
+            Call::handle(Arc::clone(&http), access, Arc::clone(&handler), request)
+                .map(Ok::<_, Infallible>)
+        })
+    };
+    let (mut router, mut paths) = (Router::new(), BTreeSet::new());
+    for Route { method, path, access, target, .. } in routes() {
+        let Ok(method) = MethodFilter::try_from(method) else { continue };
+        let mut methods = match target {
+            Target::Handler(handler) => on_service(method, serve(Some(access), handler)),
+            Target::Data(call) => {
+                let http = Arc::clone(http);
+                let handle = move |request: Request| {
+                    let http = Arc::clone(&http);
+                    async move { Ok(http.handle_data_request(call, access, request).await) }
+                };
+                on_service(method, service_fn(handle))
+            }
+        };
+        // Other methods need the same access as the first call of the path.
+        if paths.insert(path) {
+            methods = methods.fallback_service(serve(Some(access), refuse(wrong_method)));
+        }
+        router = router.route(path, methods);
+    }
+    let (has_console, mut not_found) =
+        (http.options.initial().console, serve(None, refuse(no_such_path)));
+    router.fallback_service(service_fn(move |request: Request| {
+        match console::answer(&request).filter(|_| has_console) {
+            Some(page) => ready(Ok(page.map(Body::new))).left_future(),
+            None => not_found.call(request).right_future(),
+        }
+    }))
+}
+
+/// A handler that counts and returns this error.
+fn refuse(error: fn() -> ApiError) -> Handler {
+    Arc::new(move |call| {
+        Box::pin(async move {
+            Ok(call.http.answer(ClientCall::Other, ready(Err(error()))).await.map(Body::new))
+        })
+    })
+}
+
+fn wrong_method() -> ApiError {
+    let message = "method not allowed for this path; the Allow header lists the allowed methods";
+    ApiError::new(Code::MethodNotAllowed, message)
 }
 
 /// Treats `/get/` as `/get`, because some clients and proxies add the slash.
@@ -112,7 +157,6 @@ fn drop_trailing_slash(uri: &mut Uri) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::clients::metrics::ClientCall;
     use crate::adapters::http::metrics::exporter::CONTENT_TYPE;
     use crate::domain::StoreStats;
     use crate::domain::{
@@ -127,9 +171,11 @@ mod tests {
         Verdict, WaitTimes,
     };
     use axum::http::{Method, StatusCode};
+    use bytes::Bytes;
     use http_body_util::BodyExt;
     use proptest::prelude::*;
     use std::time::Duration;
+    use tower::ServiceExt;
     use tower::util::BoxCloneSyncService;
 
     const TIMESTAMP: u64 = 1_700_000_000_123_456_789;
@@ -147,7 +193,7 @@ mod tests {
         }
     }
 
-    type App = BoxCloneSyncService<Request, Response<Either<ResponseBody, Body>>, Infallible>;
+    type App = BoxCloneSyncService<Request, Response<Body>, Infallible>;
 
     fn app(api: MockClientApi) -> App {
         app_with(api, ClientOptions::default())
@@ -383,7 +429,8 @@ mod tests {
     #[tokio::test]
     async fn an_unknown_path_is_not_found() {
         let app = app(MockClientApi::new());
-        for path in ["/", "/gets", "/get//", "/get/k"] {
+        for path in ["/", "/gets", "/get//", "/get/k", "*", "/admin", "//get", "/%67et", "/values/"]
+        {
             let (status, body) = get_from(&app, path).await;
             assert_eq!(status, 404, "{path}");
             assert!(body.starts_with(r#"{"status":"error","code":"not_found","message":""#));

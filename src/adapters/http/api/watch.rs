@@ -3,82 +3,49 @@
 //! An event has the name of the change, and the key in JSON. The id of an event is a position. Browsers and other
 //! clients send it again after they have reconnected, and continue there.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::VecDeque;
 
 use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::http::{HeaderName, HeaderValue, Response, Uri, header};
-use bytes::Bytes;
+use axum::http::request::Parts;
+use axum::http::{HeaderName, Response, Uri};
+use axum::response::sse::{Event, Sse};
+use futures_util::stream::unfold;
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::adapters::clients::errors::ApiError;
 use crate::adapters::clients::metrics::{ClientCall, Outcome};
-use crate::adapters::clients::reply_budget::ReplyBudget;
-use crate::adapters::entry_json::{JsonBytes, JsonValue, time_text};
-use crate::adapters::http::json::render;
+use crate::adapters::clients::reply_budget::{ReplyBudget, Reservation};
+use crate::adapters::entry_json::{JsonBytes, JsonValue};
+use crate::adapters::http::json::render::Time;
 use crate::adapters::http::request::headers::find_header;
 use crate::domain::ValueKind;
 use crate::ports::{Change, ChangeStream, Changes, Watch, WatchStart};
 
-use super::http_api::HttpApi;
-use super::many_keys::client_of;
+use super::call::{Call, Reply};
+use super::events::{HEARTBEAT, respond};
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// How often something is sent at least. Proxies close connections that are silent for a minute.
-const HEARTBEAT: Duration = Duration::from_secs(15);
-
-/// After this time, the client has to connect again. Its token may have been revoked.
-const MAX_AGE: Duration = Duration::from_secs(3_600);
-
-pub(crate) async fn watch(
-    State(http_api): State<Arc<HttpApi>>,
-    request: Request,
-) -> Response<Body> {
+pub(super) async fn watch(call: Call) -> Reply<Body> {
     let received = Instant::now();
-    let parsed = parse(&request).and_then(|watch| {
-        client_of(&request).check_prefix(&watch.prefix)?;
-        Ok(watch)
-    });
-    let stream = match parsed {
-        Ok(watch) => http_api.api.watch(watch).await.map_err(ApiError::from),
-        Err(refusal) => Err(refusal),
+    let stream = async {
+        let watch = parse(&call.head)?;
+        call.client.check_prefix(&watch.prefix)?;
+        Ok::<_, ApiError>(call.http.api.watch(watch).await?)
     };
+    let stream = stream.await;
     let outcome =
         stream.as_ref().map_or_else(|error| Outcome::Refused(error.code), |_| Outcome::Success);
-    http_api.metrics.record(ClientCall::Watch, outcome, received.elapsed());
-    let stream = match stream {
-        Ok(stream) => stream,
-        Err(refusal) => return render::refusal(&refusal).map(Body::new),
-    };
-    let events = futures_util::stream::unfold(
-        Events {
-            stream,
-            budget: http_api.options.reply_budget().clone(),
-            began: received,
-            sent: received,
-        },
-        |mut events| async {
-            let text = events.next().await?;
-            Some((Ok::<_, std::convert::Infallible>(text), events))
-        },
-    );
-    let mut response = Response::new(Body::from_stream(events));
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // nginx would collect events otherwise.
-    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
-    response
+    call.http.metrics.record(ClientCall::Watch, outcome, received.elapsed());
+    Ok(Events::respond(stream?, call.http.options.reply_budget()))
 }
 
 /// The query has `prefix`, and `from=start` for all keys that exist.
-fn parse(request: &Request) -> Result<Watch, ApiError> {
+fn parse(head: &Parts) -> Result<Watch, ApiError> {
     let mut watch = Watch { prefix: Vec::new(), from: WatchStart::Now };
-    for (name, value) in parameters(request.uri()) {
+    for (name, value) in parameters(&head.uri) {
         match name {
             // Forms write spaces like this.
             "prefix" => watch.prefix = percent_decode_str(&value.replace('+', " ")).collect(),
@@ -90,7 +57,7 @@ fn parse(request: &Request) -> Result<Watch, ApiError> {
             }
         }
     }
-    let last = find_header(request.headers(), &LAST_EVENT_ID).and_then(|last| last.to_str().ok());
+    let last = find_header(&head.headers, &LAST_EVENT_ID).and_then(|last| last.to_str().ok());
     if let Some(last) = last.filter(|last| !last.is_empty()) {
         watch.from = WatchStart::After(last.to_owned());
     }
@@ -104,40 +71,50 @@ fn parameters(uri: &Uri) -> impl Iterator<Item = (&str, &str)> {
 
 struct Events {
     stream: Box<dyn ChangeStream>,
-    budget: ReplyBudget,
-    began: Instant,
-    /// When something was last sent.
-    sent: Instant,
+    /// The changes that are not sent yet, the position after them, and their memory.
+    pending: VecDeque<Change>,
+    position: Option<String>,
+    reservation: Reservation,
 }
 
 impl Events {
-    /// The next events as text; `None` when the node stops, or has no memory for them. Then the client connects again.
-    async fn next(&mut self) -> Option<Bytes> {
-        loop {
-            if self.began.elapsed() > MAX_AGE {
-                return None;
-            }
-            let Changes { changes, position } = self.stream.next().await?;
-            if changes.is_empty() && self.sent.elapsed() < HEARTBEAT {
-                continue;
-            }
-            self.sent = Instant::now();
-            let mut out = Vec::new();
-            let last = changes.len().saturating_sub(1);
-            for (place, change) in changes.into_iter().enumerate() {
-                let position = position.as_ref().filter(|_| place == last);
-                push_event(&mut out, &change, position);
-            }
-            if out.is_empty() {
-                // This is no event for the client, but it remembers the position.
-                let position = position.map(|position| format!("id: {position}\n"));
-                out = format!(": still here\n{}\n", position.unwrap_or_default()).into_bytes();
-            }
-            let mut reservation = self.budget.reservation();
-            reservation.grow_to(out.len()).ok()?;
-            return Some(reservation.attach(out.into()));
-        }
+    fn respond(stream: Box<dyn ChangeStream>, budget: &ReplyBudget) -> Response<Body> {
+        let reservation = budget.reservation();
+        let events = Self { stream, pending: VecDeque::new(), position: None, reservation };
+        let events = unfold(events, |mut events| async { Some((events.next().await?, events)) });
+        respond(Sse::new(events), budget.clone())
     }
+
+    /// `None` when the node stops, or has no memory for the changes. Then the client connects again.
+    async fn next(&mut self) -> Option<Result<Event, axum::Error>> {
+        let began = Instant::now();
+        while self.pending.is_empty() && began.elapsed() < HEARTBEAT {
+            let Changes { changes, position } = self.stream.next().await?;
+            // The first change is sent at once, and `respond` counts it.
+            self.reservation.grow_to(changes.iter().skip(1).map(length).sum()).ok()?;
+            (self.pending, self.position) = (changes.into(), position);
+        }
+        // A comment is no event for the client, but it remembers the position.
+        let heartbeat = || Ok(Event::default().comment("still here"));
+        let mut event = self.pending.pop_front().as_ref().map_or_else(heartbeat, event);
+        if self.pending.is_empty() {
+            self.reservation.set(0);
+            if let Some(position) = &self.position {
+                event = event.map(|event| event.id(position));
+            }
+        }
+        Some(event)
+    }
+}
+
+/// The memory that a change holds, in bytes.
+fn length(change: &Change) -> usize {
+    size_of::<Change>()
+        + match change {
+            Change::Added { key, value, .. } => key.stored().len() + value.as_bytes().len(),
+            Change::Removed { key } | Change::Expired { key } => key.stored().len(),
+            Change::Reset | Change::Synced => 0,
+        }
 }
 
 #[derive(Serialize)]
@@ -149,12 +126,12 @@ struct Data<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<JsonValue<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    timestamp: Option<String>,
+    timestamp: Option<Time>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    expires: Option<String>,
+    expires: Option<Time>,
 }
 
-fn push_event(out: &mut Vec<u8>, change: &Change, position: Option<&String>) {
+fn event(change: &Change) -> Result<Event, axum::Error> {
     let mut data = Data { key: None, member: None, value: None, timestamp: None, expires: None };
     let member = match change {
         Change::Added { key, .. } | Change::Removed { key } => key.member(),
@@ -168,7 +145,7 @@ fn push_event(out: &mut Vec<u8>, change: &Change, position: Option<&String>) {
             data.key = Some(JsonBytes::of_key(key));
             let has_value = value.kind() != ValueKind::Nothing;
             data.value = has_value.then(|| JsonValue::of(value));
-            (data.timestamp, data.expires) = (Some(time_text(*timestamp)), expires.map(time_text));
+            (data.timestamp, data.expires) = (Some(Time(*timestamp)), expires.map(Time));
             "add"
         }
         Change::Removed { key } => {
@@ -180,13 +157,7 @@ fn push_event(out: &mut Vec<u8>, change: &Change, position: Option<&String>) {
             "expire"
         }
     };
-    out.extend_from_slice(format!("event: {name}\ndata: ").as_bytes());
-    // This cannot fail, and JSON has no line breaks.
-    serde_json::to_writer(&mut *out, &data).ok();
-    if let Some(position) = position {
-        out.extend_from_slice(format!("\nid: {position}").as_bytes());
-    }
-    out.extend_from_slice(b"\n\n");
+    Event::default().event(name).json_data(data)
 }
 
 #[cfg(test)]
@@ -194,12 +165,12 @@ mod tests {
     use super::*;
     use crate::domain::{Key, Timestamp, Value};
 
-    fn request(target: &str, last: Option<&str>) -> Request {
-        let mut request = Request::new(Body::empty());
+    fn request(target: &str, last: Option<&str>) -> Parts {
+        let mut request = axum::http::Request::new(());
         *request.uri_mut() = target.parse().unwrap();
         let last = last.map(|last| last.parse().unwrap());
         request.headers_mut().extend(last.map(|last| (Some(LAST_EVENT_ID), last)));
-        request
+        request.into_parts().0
     }
 
     #[test]
@@ -217,16 +188,34 @@ mod tests {
         }
     }
 
-    #[test]
-    fn an_event_is_text_on_one_line_and_the_last_one_has_the_position() {
-        let mut out = Vec::new();
+    /// What a client gets for these changes, with this `max_reply_memory`.
+    async fn sent(changes: Vec<Change>, max_bytes: usize) -> String {
+        let mut changes = Some(Changes { changes, position: Some("p".into()) });
+        let mut stream = Box::new(crate::ports::MockChangeStream::new());
+        stream.expect_next().returning(move || changes.take());
+        let budget = ReplyBudget::default();
+        budget.set_max(max_bytes);
+        let body = Events::respond(stream, &budget).into_body();
+        String::from_utf8(axum::body::to_bytes(body, usize::MAX).await.unwrap().into()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn events_end_if_one_long_change_or_many_short_ones_exceed_the_memory_for_replies() {
+        for (count, bytes) in [(1, 200_000), (20, 10_000)] {
+            let changes =
+                vec![Change::Removed { key: Key::new("k".repeat(bytes)).unwrap() }; count];
+            assert_eq!(sent(changes.clone(), 100_000).await, "");
+            assert!(sent(changes, 300_000).await.ends_with("id: p\n\n"));
+        }
+    }
+
+    #[tokio::test]
+    async fn an_event_is_text_on_one_line_and_the_last_one_has_the_position() {
         let (key, time) = (Key::new("a\nb").unwrap(), Timestamp::from_nanos(1));
         let added =
             Change::Added { key, value: Value::binary(&[0]), timestamp: time, expires: None };
-        push_event(&mut out, &added, None);
-        push_event(&mut out, &Change::Synced, Some(&"p".to_owned()));
         let expected = "event: add\ndata: {\"key\":\"a\\nb\",\"value\":{\"base64\":\"AA==\"},\
                         \"timestamp\":\"1970-01-01T00:00:00.000000001Z\"}\n\nevent: synced\ndata: {}\nid: p\n\n";
-        assert_eq!(String::from_utf8(out).unwrap(), expected);
+        assert_eq!(sent(vec![added, Change::Synced], 0).await, expected);
     }
 }

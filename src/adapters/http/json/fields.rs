@@ -6,18 +6,19 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::domain::data::stream;
-use crate::domain::{InvalidNodeId, Key, NodeId, QuorumSpec, Timestamp, Value};
-use crate::ports::{
-    Consistency, ExpiryCondition, InvalidLogLevel, LogLevel, RequestOptions, WriteCondition,
-};
-
-use super::option_fields::{consistency, not_null, quorum, timeout_ms, ttl_ms, ttl_ms_or_null};
-use super::split_body::SplitBody;
 use crate::adapters::clients::errors::ApiError;
 use crate::adapters::entry_json::{JsonBytes, JsonValue};
+use crate::adapters::http::request::limits::{MAX_KEY_BYTES, MAX_MEMBER_BYTES, SizeLimits};
+use crate::domain::data::stream;
+use crate::domain::{Key, NodeId, Timestamp, Value};
+use crate::ports::{ExpiryCondition, LogLevel, RequestOptions, WriteCondition};
+
+use super::option_fields::{Increment, Optional, Quorum, ReadConsistency, Timeout, Ttl, options};
+use super::render::Id;
+use super::split_body::SplitBody;
 
 const MAX_QUOTED_BYTES: usize = 200;
 
@@ -39,211 +40,262 @@ const OPTIONAL_COPIES_FIELDS: &str =
 
 const OPTIONAL_GET_FIELDS: &str = r#", optionally "member": string, "quorum": a whole number >= 1, "majority" or "all", "timeout_ms": a whole number from 1 to 10000, and "consistency": "default" or "confirmed""#;
 
-/// Parses `{"key"}` and the optional fields, including those of a read.
-pub(crate) fn parse_get(body: &[u8]) -> Result<(Key, RequestOptions), ApiError> {
-    parse::<GetFields<'_>>(body, KEY_FORM, OPTIONAL_GET_FIELDS)?.request()
-}
+const OPTIONAL_INCREMENT_FIELDS: &str = r#", optionally "by": a whole number of 64 bits, "member": string, "quorum": a whole number >= 1, "majority" or "all", and "timeout_ms": a whole number from 1 to 10000"#;
 
-/// Parses `{"key"}` and the optional fields.
-pub(crate) fn parse_key(body: &[u8]) -> Result<(Key, RequestOptions), ApiError> {
-    parse::<KeyFields<'_>>(body, KEY_FORM, OPTIONAL_FIELDS)?.request()
-}
-
-/// A call on data after parsing, whatever form it came in.
+/// A call on one key after parsing, whatever form it came in.
 #[derive(Debug, PartialEq)]
-pub(crate) enum DataRequest {
-    Get(Key, RequestOptions),
-    Add(Write),
-    Remove(Key, RequestOptions),
-    Expire(Expire),
-    Increment(Key, i64, RequestOptions),
-}
-
-/// The parsed body of `/add`.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Write {
+pub(crate) struct DataRequest {
     pub(crate) key: Key,
-    pub(crate) value: Value,
+    pub(crate) action: Action,
     pub(crate) options: RequestOptions,
-    /// Whether the value is known to need no escaping in JSON.
-    pub(crate) is_plain: bool,
 }
 
-/// Parses `{"key","value"}` and the optional fields.
-pub(crate) fn parse_write(body: &[u8]) -> Result<Write, ApiError> {
+#[derive(Debug, PartialEq)]
+pub(crate) enum Action {
+    Get,
+    /// `is_plain` means that the value is known to need no escaping in JSON.
+    Add {
+        value: Value,
+        is_plain: bool,
+    },
+    Remove,
+    /// With `None`, the key never expires.
+    Expire(Option<Duration>, ExpiryCondition),
+    Increment(i64),
+}
+
+impl DataRequest {
+    /// The request, if these limits allow it.
+    pub(crate) fn within(mut self, limits: SizeLimits) -> Result<Self, ApiError> {
+        limits.check(&self.key)?;
+        self.options.has_redis_limits =
+            limits == SizeLimits::Redis && matches!(self.action, Action::Add { .. });
+        Ok(self)
+    }
+}
+
+pub(crate) fn parse_get(body: &[u8]) -> Result<DataRequest, ApiError> {
+    parse::<GetRequest<'_>>(body, KEY_FORM, OPTIONAL_GET_FIELDS)?.request()
+}
+
+pub(crate) fn parse_remove(body: &[u8]) -> Result<DataRequest, ApiError> {
+    parse::<RemoveRequest<'_>>(body, KEY_FORM, OPTIONAL_FIELDS)?.request()
+}
+
+pub(crate) fn parse_expire(body: &[u8]) -> Result<DataRequest, ApiError> {
+    parse::<ExpireRequest<'_>>(body, EXPIRE_FORM, OPTIONAL_EXPIRE_FIELDS)?.request()
+}
+
+pub(crate) fn parse_increment(body: &[u8]) -> Result<DataRequest, ApiError> {
+    parse::<IncrementRequest<'_>>(body, KEY_FORM, OPTIONAL_INCREMENT_FIELDS)?.request()
+}
+
+pub(crate) fn parse_write(body: &[u8]) -> Result<DataRequest, ApiError> {
     parse_around_value(body).map_or_else(|| parse_whole(body), Ok)
 }
 
-fn parse_whole(body: &[u8]) -> Result<Write, ApiError> {
-    parse::<KeyValueFields<'_>>(body, KEY_VALUE_FORM, OPTIONAL_ADD_FIELDS)?.request()
+fn parse_whole(body: &[u8]) -> Result<DataRequest, ApiError> {
+    parse::<AddRequest<'_>>(body, KEY_VALUE_FORM, OPTIONAL_ADD_FIELDS)?.request()
 }
 
 /// The same for a body with a long value. `None` if it has none or is invalid. In the latter case, only parsing the
 /// whole body gives the right error.
-fn parse_around_value(body: &[u8]) -> Option<Write> {
+fn parse_around_value(body: &[u8]) -> Option<DataRequest> {
     let cut = SplitBody::of(body)?;
-    let fields: KeyValueFields<'_> =
-        parse(cut.around(), KEY_VALUE_FORM, OPTIONAL_ADD_FIELDS).ok()?;
-    let Some(JsonValue::Bytes(JsonBytes::Text(empty))) = &fields.value else { return None };
+    let fields: AddRequest<'_> = parse(cut.around(), KEY_VALUE_FORM, OPTIONAL_ADD_FIELDS).ok()?;
+    let Some(JsonValue::Bytes(JsonBytes::Text(empty))) = &fields.value.0 else { return None };
     if !cut.was_at(empty) {
         return None;
     }
-    let options = fields.options().ok()?;
-    let key = cell(&fields.key, fields.member.as_ref()).ok()?;
-    Some(Write { key, value: Value::after_quote(cut.quoted), options, is_plain: true })
+    let (key, options) = (fields.key.with(&fields.member).ok()?, fields.options().ok()?);
+    let action = Action::Add { value: Value::after_quote(cut.quoted), is_plain: true };
+    Some(DataRequest { key, action, options })
 }
 
-/// The parsed body of `/expire`.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Expire {
-    pub(crate) key: Key,
-    /// `None` if the key never expires.
-    pub(crate) ttl: Option<Duration>,
-    pub(crate) condition: ExpiryCondition,
-    pub(crate) options: RequestOptions,
-}
-
-/// Parses `{"key","ttl_ms"}` and the optional fields.
-pub(crate) fn parse_expire(body: &[u8]) -> Result<Expire, ApiError> {
-    parse::<ExpireFields<'_>>(body, EXPIRE_FORM, OPTIONAL_EXPIRE_FIELDS)?.request()
-}
-
-/// Parses `{"key"}` and the optional fields of a question for copies.
 pub(crate) fn parse_copies(body: &[u8]) -> Result<(Key, RequestOptions), ApiError> {
-    let fields: CopiesFields<'_> = parse(body, KEY_FORM, OPTIONAL_COPIES_FIELDS)?;
-    let options = RequestOptions { timeout: fields.timeout_ms, ..RequestOptions::default() };
-    Ok((cell(&fields.key, fields.member.as_ref())?, options))
+    let CopiesRequest { key, member, timeout_ms } = parse(body, KEY_FORM, OPTIONAL_COPIES_FIELDS)?;
+    Ok((key.with(&member)?, options(Optional(None), timeout_ms)))
 }
 
-/// Parses `{"id"}`.
 pub(crate) fn parse_id(body: &[u8]) -> Result<NodeId, ApiError> {
-    let fields: IdFields<'_> = parse(body, ID_FORM, "")?;
-    let refuse = |wrong| ApiError::bad_request(format!("{wrong}; expected {ID_FORM}"));
-    fields.id.parse().map_err(|wrong: InvalidNodeId| refuse(wrong))
+    parse::<ForgetRequest>(body, ID_FORM, "").map(|fields| fields.id.0)
 }
 
-/// Parses `{"id"}` or `{}`.
 pub(crate) fn parse_heir(body: &[u8]) -> Result<Option<NodeId>, ApiError> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct NoFields {}
-    if parse::<NoFields>(body, ID_FORM, "").is_ok() { Ok(None) } else { parse_id(body).map(Some) }
+    parse::<FailoverRequest>(body, ID_FORM, "").map(|fields| fields.id.0.map(|id| id.0))
 }
 
-/// Parses `{"level"}`.
 pub(crate) fn parse_level(body: &[u8]) -> Result<LogLevel, ApiError> {
-    let fields: LevelFields<'_> = parse(body, LEVEL_FORM, "")?;
-    let refuse = |wrong| ApiError::bad_request(format!("{wrong}; expected {LEVEL_FORM}"));
-    fields.level.parse().map_err(|wrong: InvalidLogLevel| refuse(wrong))
+    let LogLevelRequest { level } = parse(body, LEVEL_FORM, "")?;
+    level.parse().map_err(|wrong| ApiError::bad_request(format!("{wrong}; expected {LEVEL_FORM}")))
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct LevelFields<'a> {
-    #[serde(borrow)]
-    level: Cow<'a, str>,
+pub(crate) struct LogLevelRequest {
+    #[schemars(extend("enum" = LogLevel::ALL.map(LogLevel::as_str)))]
+    level: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct IdFields<'a> {
-    #[serde(borrow)]
-    id: Cow<'a, str>,
+pub(crate) struct ForgetRequest {
+    id: Id,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct GetFields<'a> {
-    #[serde(borrow)]
-    key: JsonBytes<'a>,
-    #[serde(borrow, default, deserialize_with = "not_null")]
-    member: Option<JsonBytes<'a>>,
-    #[serde(default, deserialize_with = "quorum")]
-    quorum: Option<QuorumSpec>,
-    #[serde(default, deserialize_with = "timeout_ms")]
-    timeout_ms: Option<Duration>,
-    #[serde(default, deserialize_with = "consistency")]
-    consistency: Consistency,
+pub(crate) struct FailoverRequest {
+    #[serde(default)]
+    id: Optional<Id>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct CopiesFields<'a> {
-    #[serde(borrow)]
-    key: JsonBytes<'a>,
-    #[serde(borrow, default, deserialize_with = "not_null")]
-    member: Option<JsonBytes<'a>>,
-    #[serde(default, deserialize_with = "timeout_ms")]
-    timeout_ms: Option<Duration>,
-}
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "Key", description = format!("1 to {MAX_KEY_BYTES} bytes."))]
+#[schemars(extend("minLength" = 1, "maxLength" = MAX_KEY_BYTES))]
+#[schemars(extend("properties" = { "base64": { "minLength": 4, "maxLength": 4 * MAX_KEY_BYTES.div_ceil(3) } }))]
+pub(super) struct KeyField<'a>(#[serde(borrow)] JsonBytes<'a>);
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct KeyFields<'a> {
-    #[serde(borrow)]
-    key: JsonBytes<'a>,
-    #[serde(borrow, default, deserialize_with = "not_null")]
-    member: Option<JsonBytes<'a>>,
-    #[serde(borrow, default, deserialize_with = "not_null")]
-    if_timestamp: Option<Cow<'a, str>>,
-    #[serde(default, deserialize_with = "quorum")]
-    quorum: Option<QuorumSpec>,
-    #[serde(default, deserialize_with = "timeout_ms")]
-    timeout_ms: Option<Duration>,
-}
+#[derive(Deserialize, JsonSchema)]
+#[schemars(inline, description = format!("A field of a map or an element of a set, up to {MAX_MEMBER_BYTES} bytes."))]
+pub(super) struct MemberField<'a>(#[serde(borrow)] JsonBytes<'a>);
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct KeyValueFields<'a> {
-    #[serde(borrow)]
-    key: JsonBytes<'a>,
-    #[serde(borrow, default, deserialize_with = "not_null")]
-    member: Option<JsonBytes<'a>>,
-    /// Only elements of sets have none.
-    #[serde(borrow, default, deserialize_with = "not_null")]
-    value: Option<JsonValue<'a>>,
-    #[serde(default, deserialize_with = "not_null")]
-    if_absent: Option<bool>,
-    #[serde(borrow, default, deserialize_with = "not_null")]
-    if_timestamp: Option<Cow<'a, str>>,
-    #[serde(default, deserialize_with = "ttl_ms")]
-    ttl_ms: Option<Duration>,
-    #[serde(default, deserialize_with = "quorum")]
-    quorum: Option<QuorumSpec>,
-    #[serde(default, deserialize_with = "timeout_ms")]
-    timeout_ms: Option<Duration>,
-}
-
-impl GetFields<'_> {
-    pub(super) fn request(&self) -> Result<(Key, RequestOptions), ApiError> {
-        let options = options(self.quorum, self.timeout_ms);
-        let key = cell(&self.key, self.member.as_ref())?;
-        Ok((key, RequestOptions { consistency: self.consistency, ..options }))
+impl KeyField<'_> {
+    /// The key, or this member of it.
+    pub(super) fn with(&self, member: &Optional<MemberField<'_>>) -> Result<Key, ApiError> {
+        let key = self.0.to_key().and_then(|key| match &member.0 {
+            Some(member) => key.with_member(member.0.as_bytes()),
+            None => Ok(key),
+        });
+        key.map_err(|invalid| ApiError::bad_request(invalid.to_string()))
     }
 }
 
-impl KeyFields<'_> {
-    pub(super) fn request(&self) -> Result<(Key, RequestOptions), ApiError> {
+/// Only if the value has this timestamp. Otherwise: `condition_failed`.
+#[derive(Deserialize, JsonSchema)]
+#[schemars(inline, extend("format" = "date-time"))]
+struct IfTimestamp(String);
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct GetRequest<'a> {
+    #[serde(borrow)]
+    key: KeyField<'a>,
+    #[serde(borrow, default)]
+    member: Optional<MemberField<'a>>,
+    #[serde(default)]
+    quorum: Optional<Quorum>,
+    #[serde(default)]
+    timeout_ms: Optional<Timeout>,
+    #[serde(default)]
+    consistency: Optional<ReadConsistency>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct CopiesRequest<'a> {
+    #[serde(borrow)]
+    key: KeyField<'a>,
+    #[serde(borrow, default)]
+    member: Optional<MemberField<'a>>,
+    #[serde(default)]
+    timeout_ms: Optional<Timeout>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RemoveRequest<'a> {
+    #[serde(borrow)]
+    key: KeyField<'a>,
+    #[serde(borrow, default)]
+    member: Optional<MemberField<'a>>,
+    #[serde(default)]
+    if_timestamp: Optional<IfTimestamp>,
+    #[serde(default)]
+    quorum: Optional<Quorum>,
+    #[serde(default)]
+    timeout_ms: Optional<Timeout>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(extend("anyOf" = [{ "required": ["value"] }, { "required": ["member"] }], "not" = { "anyOf": [
+    { "required": ["member", "ttl_ms"] }, { "required": ["if_absent", "if_timestamp"] },
+] }))]
+pub(crate) struct AddRequest<'a> {
+    #[serde(borrow)]
+    key: KeyField<'a>,
+    #[serde(borrow, default)]
+    member: Optional<MemberField<'a>>,
+    /// Up to `max_value_bytes` (1 MiB). Only elements of sets have none.
+    #[schemars(with = "JsonBytes<'_>")]
+    #[serde(borrow, default)]
+    value: Optional<JsonValue<'a>>,
+    #[serde(default)]
+    if_absent: Optional<bool>,
+    #[serde(default)]
+    if_timestamp: Optional<IfTimestamp>,
+    #[serde(default)]
+    ttl_ms: Optional<Ttl>,
+    #[serde(default)]
+    quorum: Optional<Quorum>,
+    #[serde(default)]
+    timeout_ms: Optional<Timeout>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct IncrementRequest<'a> {
+    #[serde(borrow)]
+    key: KeyField<'a>,
+    #[serde(borrow, default)]
+    member: Optional<MemberField<'a>>,
+    #[serde(default)]
+    by: Optional<Increment>,
+    #[serde(default)]
+    quorum: Optional<Quorum>,
+    #[serde(default)]
+    timeout_ms: Optional<Timeout>,
+}
+
+impl IncrementRequest<'_> {
+    pub(super) fn request(&self) -> Result<DataRequest, ApiError> {
         let options = options(self.quorum, self.timeout_ms);
-        let condition = self.if_timestamp.as_deref().map(timestamp).transpose()?;
-        Ok((cell(&self.key, self.member.as_ref())?, RequestOptions { condition, ..options }))
+        let action = Action::Increment(self.by.0.map_or(1, |by| by.0));
+        Ok(DataRequest { key: self.key.with(&self.member)?, action, options })
     }
 }
 
-impl KeyValueFields<'_> {
-    pub(super) fn request(&self) -> Result<Write, ApiError> {
+impl GetRequest<'_> {
+    pub(super) fn request(&self) -> Result<DataRequest, ApiError> {
+        let mut options = options(self.quorum, self.timeout_ms);
+        options.consistency = self.consistency.0.map(|it| it.0).unwrap_or_default();
+        Ok(DataRequest { key: self.key.with(&self.member)?, action: Action::Get, options })
+    }
+}
+
+impl RemoveRequest<'_> {
+    pub(super) fn request(&self) -> Result<DataRequest, ApiError> {
+        let mut options = options(self.quorum, self.timeout_ms);
+        options.condition = self.if_timestamp.0.as_ref().map(timestamp).transpose()?;
+        Ok(DataRequest { key: self.key.with(&self.member)?, action: Action::Remove, options })
+    }
+}
+
+impl AddRequest<'_> {
+    pub(super) fn request(&self) -> Result<DataRequest, ApiError> {
         let wrong = |what: &str| {
             let message = format!("{what}; expected {KEY_VALUE_FORM}{OPTIONAL_ADD_FIELDS}");
             Err(ApiError::bad_request(message))
         };
-        let value = match (&self.value, &self.member) {
+        let value = match (&self.value.0, &self.member.0) {
             (Some(JsonValue::Score(_) | JsonValue::Element(_)), None) => {
                 return wrong("scores and elements of lists need a member");
             }
             (Some(JsonValue::Stream(value)), member)
                 if member
                     .as_ref()
-                    .is_none_or(|name| !stream::is_member(name.as_bytes(), value)) =>
+                    .is_none_or(|name| !stream::is_member(name.0.as_bytes(), value)) =>
             {
                 return wrong(
                     "no stream has this member and value; use XADD, or a line of lally export",
@@ -253,17 +305,17 @@ impl KeyValueFields<'_> {
             (None, Some(_)) => Value::nothing(),
             (None, None) => return wrong("missing field `value`"),
         };
-        if self.member.is_some() && self.ttl_ms.is_some() {
+        if self.member.0.is_some() && self.ttl_ms.0.is_some() {
             return wrong(
                 "a member cannot be added with ttl_ms; to let a field or the key expire, use /expire",
             );
         }
-        let key = cell(&self.key, self.member.as_ref())?;
-        Ok(Write { key, value, options: self.options()?, is_plain: false })
+        let action = Action::Add { value, is_plain: false };
+        Ok(DataRequest { key: self.key.with(&self.member)?, action, options: self.options()? })
     }
 
     fn options(&self) -> Result<RequestOptions, ApiError> {
-        let condition = match (self.if_absent, self.if_timestamp.as_deref()) {
+        let condition = match (self.if_absent.0, &self.if_timestamp.0) {
             (None | Some(false), None) => None,
             (Some(true), None) => Some(WriteCondition::Absent),
             (None, Some(text)) => Some(timestamp(text)?),
@@ -272,61 +324,50 @@ impl KeyValueFields<'_> {
                 return Err(ApiError::bad_request(message));
             }
         };
-        let options = options(self.quorum, self.timeout_ms);
-        Ok(RequestOptions { ttl: self.ttl_ms, condition, ..options })
+        let ttl = self.ttl_ms.0.map(|ms| Duration::from_millis(ms.0));
+        Ok(RequestOptions { ttl, condition, ..options(self.quorum, self.timeout_ms) })
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ExpireFields<'a> {
+#[schemars(extend("required" = ["key", "ttl_ms"]))]
+pub(crate) struct ExpireRequest<'a> {
     #[serde(borrow)]
-    key: JsonBytes<'a>,
-    #[serde(borrow, default, deserialize_with = "not_null")]
-    member: Option<JsonBytes<'a>>,
-    #[serde(deserialize_with = "ttl_ms_or_null")]
-    ttl_ms: Option<Duration>,
-    #[serde(default, rename = "if")]
-    condition: Condition,
-    #[serde(default, deserialize_with = "quorum")]
-    quorum: Option<QuorumSpec>,
-    #[serde(default, deserialize_with = "timeout_ms")]
-    timeout_ms: Option<Duration>,
+    key: KeyField<'a>,
+    #[serde(borrow, default)]
+    member: Optional<MemberField<'a>>,
+    /// Milliseconds until the key expires, or null for never.
+    #[serde(deserialize_with = "Option::deserialize")]
+    ttl_ms: Option<Ttl>,
+    #[serde(default, rename = "if", deserialize_with = "Condition::deserialize")]
+    #[schemars(with = "Condition")]
+    condition: ExpiryCondition,
+    #[serde(default)]
+    quorum: Optional<Quorum>,
+    #[serde(default)]
+    timeout_ms: Optional<Timeout>,
 }
 
-impl ExpireFields<'_> {
-    pub(super) fn request(&self) -> Result<Expire, ApiError> {
+impl ExpireRequest<'_> {
+    pub(super) fn request(&self) -> Result<DataRequest, ApiError> {
         let options = options(self.quorum, self.timeout_ms);
-        let (key, condition) = (cell(&self.key, self.member.as_ref())?, self.condition.into());
-        Ok(Expire { key, ttl: self.ttl_ms, condition, options })
+        let ttl = self.ttl_ms.map(|ms| Duration::from_millis(ms.0));
+        let action = Action::Expire(ttl, self.condition);
+        Ok(DataRequest { key: self.key.with(&self.member)?, action, options })
     }
 }
 
-#[derive(Clone, Copy, Deserialize, Default)]
-#[serde(rename_all = "snake_case")]
+#[derive(Deserialize, JsonSchema)]
+#[serde(remote = "ExpiryCondition", rename_all = "snake_case")]
 enum Condition {
-    #[default]
-    #[serde(skip)]
-    Exists,
     NoExpiry,
     HasExpiry,
     Later,
     Sooner,
 }
 
-impl From<Condition> for ExpiryCondition {
-    fn from(condition: Condition) -> Self {
-        match condition {
-            Condition::Exists => Self::Exists,
-            Condition::NoExpiry => Self::NoExpiry,
-            Condition::HasExpiry => Self::HasExpiry,
-            Condition::Later => Self::Later,
-            Condition::Sooner => Self::Sooner,
-        }
-    }
-}
-
-pub(super) fn parse<'a, T: Deserialize<'a>>(
+pub(crate) fn parse<'a, T: Deserialize<'a>>(
     body: &'a [u8],
     form: &str,
     optional: &str,
@@ -357,25 +398,7 @@ pub(super) fn parse<'a, T: Deserialize<'a>>(
     })
 }
 
-pub(super) fn key(given: &JsonBytes<'_>) -> Result<Key, ApiError> {
-    given.to_key().map_err(|invalid| ApiError::bad_request(invalid.to_string()))
-}
-
-/// The key, or a member of it.
-pub(super) fn cell(given: &JsonBytes<'_>, member: Option<&JsonBytes<'_>>) -> Result<Key, ApiError> {
-    let key = key(given)?;
-    match member {
-        Some(member) => member_of(&key, member),
-        None => Ok(key),
-    }
-}
-
-pub(super) fn member_of(key: &Key, member: &JsonBytes<'_>) -> Result<Key, ApiError> {
-    let member = key.with_member(member.as_bytes());
-    member.map_err(|invalid| ApiError::bad_request(invalid.to_string()))
-}
-
-fn timestamp(text: &str) -> Result<WriteCondition, ApiError> {
+fn timestamp(IfTimestamp(text): &IfTimestamp) -> Result<WriteCondition, ApiError> {
     let at = text.parse::<jiff::Timestamp>().ok().map(jiff::Timestamp::as_nanosecond);
     // No value is from before 1970 or after 2554, so these times are never met.
     let at = at.map(|at| u64::try_from(at.max(0)).unwrap_or(u64::MAX)).map(Timestamp::from_nanos);
@@ -385,23 +408,6 @@ fn timestamp(text: &str) -> Result<WriteCondition, ApiError> {
         )
     };
     at.map(WriteCondition::Timestamp).ok_or_else(wrong)
-}
-
-pub(super) const fn options(
-    quorum: Option<QuorumSpec>,
-    timeout: Option<Duration>,
-) -> RequestOptions {
-    let (consistency, ttl, condition) = (Consistency::Default, None, None);
-    RequestOptions {
-        quorum,
-        timeout,
-        consistency,
-        ttl,
-        condition,
-        has_redis_limits: false,
-        is_local: false,
-        trace: None,
-    }
 }
 
 fn quotable(text: &str) -> Cow<'_, str> {
@@ -418,7 +424,13 @@ mod tests {
 
     use super::*;
     use crate::adapters::clients::errors::Code;
-    use crate::adapters::http::json::json_text::is_plain;
+    use crate::adapters::http::json::json_text;
+    use crate::domain::QuorumSpec;
+    use crate::ports::Consistency;
+
+    fn adds(text: &str) -> Action {
+        Action::Add { value: Value::new(text), is_plain: false }
+    }
 
     fn wrong(body: &str) -> String {
         let refusal = parse_write(body.as_bytes()).unwrap_err();
@@ -437,12 +449,12 @@ mod tests {
     #[test]
     fn a_whole_number_with_a_decimal_point_is_one() {
         let body = br#"{"key":"k","quorum":2.0,"timeout_ms":5e1}"#;
-        let (_, options) = parse_key(body).unwrap();
+        let DataRequest { options, .. } = parse_remove(body).unwrap();
         assert_eq!(options.quorum, Some("2".parse().unwrap()));
         assert_eq!(options.timeout, Some(Duration::from_millis(50)));
         for wrong in ["0.0", "-0.0", "1.5", "-1.0", "4294967296.0", "1e300"] {
             let body = format!(r#"{{"key":"k","quorum":{wrong}}}"#);
-            assert!(parse_key(body.as_bytes()).is_err(), "{wrong}");
+            assert!(parse_remove(body.as_bytes()).is_err(), "{wrong}");
         }
     }
 
@@ -450,35 +462,35 @@ mod tests {
     fn any_text_comes_through_as_it_is() {
         for text in ["a", " ", "a b", "a\nb", "\0", "\"", "\\", "🦀", "\u{7f}", "é\u{301}"] {
             let body = serde_json::json!({"key": text, "value": text}).to_string();
-            let Write { key, value, options, .. } = parse_write(body.as_bytes()).unwrap();
-            assert_eq!((key.as_text(), value.as_text()), (Some(text), Some(text)));
+            let DataRequest { key, action, options } = parse_write(body.as_bytes()).unwrap();
+            assert_eq!((key.as_text(), action), (Some(text), adds(text)));
             assert_eq!(options, RequestOptions::default());
         }
         let empty = parse_write(br#"{"key":"k","value":""}"#).unwrap();
-        assert_eq!(empty.value.as_text(), Some(""));
+        assert_eq!(empty.action, adds(""));
     }
 
     #[test]
     fn optional_fields_are_taken() {
-        let quorum = |body: &str| parse_key(body.as_bytes()).unwrap().1.quorum;
+        let quorum = |body: &str| parse_remove(body.as_bytes()).unwrap().options.quorum;
         assert_eq!(quorum(r#"{"key":"k","quorum":1}"#), Some(QuorumSpec::ONE));
         assert_eq!(quorum(r#"{"quorum":"majority","key":"k"}"#), Some(QuorumSpec::Majority));
         assert_eq!(quorum(r#"{"key":"k","quorum":"all"}"#), Some(QuorumSpec::All));
         for ms in [1, 10_000] {
             let body = format!(r#"{{"key":"k","timeout_ms":{ms}}}"#);
-            let timeout = parse_key(body.as_bytes()).unwrap().1.timeout;
+            let timeout = parse_remove(body.as_bytes()).unwrap().options.timeout;
             assert_eq!(timeout, Some(Duration::from_millis(ms)));
         }
     }
 
     #[test]
     fn a_read_may_be_confirmed_and_nothing_else_may() {
-        let consistency = |body: &str| parse_get(body.as_bytes()).unwrap().1.consistency;
+        let consistency = |body: &str| parse_get(body.as_bytes()).unwrap().options.consistency;
         assert_eq!(consistency(r#"{"key":"k"}"#), Consistency::Default);
         assert_eq!(consistency(r#"{"key":"k","consistency":"default"}"#), Consistency::Default);
         let confirmed = r#"{"key":"k","consistency":"confirmed"}"#;
         assert_eq!(consistency(confirmed), Consistency::Confirmed);
-        let removal = parse_key(confirmed.as_bytes()).unwrap_err();
+        let removal = parse_remove(confirmed.as_bytes()).unwrap_err();
         assert!(removal.message.contains("unknown field `consistency`"), "{}", removal.message);
         let addition = r#"{"key":"k","value":"v","consistency":"confirmed"}"#;
         assert!(wrong(addition).contains("unknown field `consistency`"));
@@ -555,7 +567,7 @@ mod tests {
 
     #[test]
     fn bytes_that_are_not_utf8_are_refused() {
-        let refusal = parse_key(b"{\"key\":\"\xff\"}").unwrap_err();
+        let refusal = parse_remove(b"{\"key\":\"\xff\"}").unwrap_err();
         assert!(refusal.message.contains("not valid JSON"), "{}", refusal.message);
     }
 
@@ -573,8 +585,8 @@ mod tests {
         #[test]
         fn what_a_client_sends_is_what_is_stored(key in ".{1,40}", value in ".{0,80}") {
             let body = serde_json::json!({"key": key, "value": value}).to_string();
-            let Write { key: k, value: v, .. } = parse_write(body.as_bytes()).unwrap();
-            prop_assert_eq!((k.as_text(), v.as_text()), (Some(key.as_str()), Some(value.as_str())));
+            let DataRequest { key: k, action, .. } = parse_write(body.as_bytes()).unwrap();
+            prop_assert_eq!((k.as_text(), action), (Some(key.as_str()), adds(&value)));
         }
 
         #[test]
@@ -586,9 +598,10 @@ mod tests {
             let body = format!(r#"{{"quorum":{quorum}, "key" :{key},"{field}": {value}{end}"#);
             let (first, last) = body.as_bytes().split_at(cut.min(body.len()));
             for body in [body.as_bytes(), first, last] {
-                let read = parse_write(body).map(|write| {
-                    assert!(!write.is_plain || is_plain(write.value.as_bytes()));
-                    Write { is_plain: false, ..write }
+                let read = parse_write(body).map(|mut write| {
+                    let Action::Add { value, is_plain } = &mut write.action else { panic!() };
+                    assert!(!std::mem::take(is_plain) || json_text::is_plain(value.as_bytes()));
+                    write
                 });
                 prop_assert_eq!(read, parse_whole(body));
             }
@@ -596,7 +609,7 @@ mod tests {
 
         #[test]
         fn no_bytes_make_the_parser_panic(body in proptest::collection::vec(any::<u8>(), 0..200)) {
-            prop_assert!(parse_key(&body).is_err());
+            prop_assert!(parse_remove(&body).is_err());
             prop_assert!(parse_write(&body).is_err());
         }
     }

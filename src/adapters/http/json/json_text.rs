@@ -1,23 +1,31 @@
 //! Writes text as JSON strings (RFC 8259, section 7), many bytes at a time. For a long value, writing byte by byte
 //! would be most of the cost of a response.
 
+use std::io::{self, Write};
+
+use serde_json::ser::{CharEscape, Formatter};
+
 /// How many bytes are checked together. Compilers turn that loop into a few instructions.
 const LANES: usize = 32;
 
-/// Appends text, which must be UTF-8, as a JSON string with quotes, in the same form as `serde_json`. Quotes, backslashes and control
-/// characters are escaped.
-pub(crate) fn push_text(out: &mut Vec<u8>, text: &(impl AsRef<[u8]> + ?Sized)) {
-    let mut rest = text.as_ref();
-    out.reserve(rest.len() + 2);
-    out.push(b'"');
-    loop {
-        let (plain, escaped) = rest.split_at(plain_bytes(rest));
-        out.extend_from_slice(plain);
-        let Some((byte, after)) = escaped.split_first() else { break };
-        push_escaped(out, *byte);
-        rest = after;
+/// Makes `serde_json` write the argument of `serialize_bytes` as a string. The bytes must be UTF-8.
+pub(super) struct BytesAsText;
+
+impl Formatter for BytesAsText {
+    fn write_byte_array<W: ?Sized + Write>(
+        &mut self,
+        out: &mut W,
+        mut rest: &[u8],
+    ) -> io::Result<()> {
+        self.begin_string(out)?;
+        loop {
+            let (plain, escaped) = rest.split_at(plain_bytes(rest));
+            out.write_all(plain)?;
+            let Some((byte, after)) = escaped.split_first() else { return self.end_string(out) };
+            self.write_char_escape(out, escape(*byte))?;
+            rest = after;
+        }
     }
-    out.push(b'"');
 }
 
 /// Whether text needs no escaping in JSON.
@@ -37,21 +45,17 @@ const fn is_escaped(byte: u8) -> bool {
     byte < b' ' || byte == b'"' || byte == b'\\'
 }
 
-fn push_escaped(out: &mut Vec<u8>, byte: u8) {
-    let short = match byte {
-        b'"' | b'\\' => byte,
-        0x08 => b'b',
-        b'\t' => b't',
-        b'\n' => b'n',
-        0x0c => b'f',
-        b'\r' => b'r',
-        _ => {
-            let digit = |nibble: u8| if nibble < 10 { b'0' + nibble } else { b'a' + nibble - 10 };
-            out.extend_from_slice(&[b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 15)]);
-            return;
-        }
-    };
-    out.extend_from_slice(&[b'\\', short]);
+const fn escape(byte: u8) -> CharEscape {
+    match byte {
+        b'"' => CharEscape::Quote,
+        b'\\' => CharEscape::ReverseSolidus,
+        0x08 => CharEscape::Backspace,
+        b'\t' => CharEscape::Tab,
+        b'\n' => CharEscape::LineFeed,
+        0x0c => CharEscape::FormFeed,
+        b'\r' => CharEscape::CarriageReturn,
+        _ => CharEscape::AsciiControl(byte),
+    }
 }
 
 #[cfg(test)]
@@ -62,7 +66,7 @@ mod tests {
 
     fn written(text: &str) -> String {
         let mut out = Vec::new();
-        push_text(&mut out, text);
+        BytesAsText.write_byte_array(&mut out, text.as_bytes()).unwrap();
         String::from_utf8(out).unwrap()
     }
 

@@ -1,53 +1,50 @@
-//! Parses the bodies of calls for many keys.
+//! Parses the bodies of calls for many keys or members.
 
-use std::borrow::Cow;
-use std::time::Duration;
-
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::adapters::clients::errors::ApiError;
 use crate::adapters::entry_json::JsonBytes;
 use crate::adapters::http::request::limits::SizeLimits;
 use crate::adapters::transfer::export::Format;
-use crate::domain::QuorumSpec;
-use crate::ports::{Listing, RequestOptions};
+use crate::ports::{Listing, MemberListing, RequestOptions};
 
-use super::fields::{DataRequest, ExpireFields, GetFields, KeyFields, KeyValueFields, parse};
-use super::member_fields::IncrementFields;
-use super::option_fields::{limit, not_null, quorum, timeout_ms};
+use super::fields::{
+    AddRequest, DataRequest, ExpireRequest, GetRequest, IncrementRequest, KEY_FORM, KeyField,
+    MemberField, RemoveRequest, parse,
+};
+use super::option_fields::{Limit, Optional, Quorum, Timeout, options};
 
 /// The maximum number of operations in a batch.
-pub(crate) const MAX_OPERATIONS: usize = 1_000;
+const MAX_OPERATIONS: usize = 1_000;
 
-/// The number of keys in a page if the request does not say.
-const PAGE_KEYS: usize = 1_000;
+/// Whole numbers below 2^48.
+const CURSOR_PATTERN: &str = "^([0-9]{1,14}|[0-1][0-9]{14}|2[0-7][0-9]{13}|280[0-9]{12}|281[0-3][0-9]{11}\
+    |2814[0-6][0-9]{10}|28147[0-3][0-9]{9}|281474[0-8][0-9]{8}|2814749[0-6][0-9]{7}\
+    |28147497[0-5][0-9]{6}|281474976[0-6][0-9]{5}|28147497670[0-9]{4}\
+    |281474976710[0-5][0-9]{2}|2814749767106[0-4][0-9]|28147497671065[0-4]|281474976710655)$";
 
+const OPTIONAL_MEMBERS_FIELDS: &str = r#", optionally "cursor": the "next" of the previous page, "limit": a whole number from 1 to 10000, "quorum": a whole number >= 1, "majority" or "all", and "timeout_ms": a whole number from 1 to 10000"#;
 const BATCH_FORM: &str = r#"{"operations": [{"get": {...}}, {"add": {...}}, {"remove": {...}}, {"expire": {...}}, {"increment": {...}}]}, each with the body of that call"#;
 const LIST_FORM: &str = r#"an object, optionally with "prefix": string, "limit": a whole number from 1 to 10000, and "cursor": the "next" of the previous page"#;
 const COUNT_FORM: &str = r#"an object, optionally with "prefix": string"#;
 
 /// Parses the operations of a batch. If one is invalid, all are refused.
 pub(crate) fn parse_batch(body: &[u8], limits: SizeLimits) -> Result<Vec<DataRequest>, ApiError> {
-    let fields: BatchFields<'_> = parse(body, BATCH_FORM, "")?;
+    let fields: BatchRequest<'_> = parse(body, BATCH_FORM, "")?;
     let count = fields.operations.len();
     if !(1..=MAX_OPERATIONS).contains(&count) {
         let message = format!("the batch has {count} operations; expected 1 to {MAX_OPERATIONS}");
         return Err(ApiError::bad_request(message));
     }
+    let shared = options(fields.quorum, fields.timeout_ms);
     let requests = (1..).zip(&fields.operations).map(|(number, operation)| {
         let wrong = |error: ApiError| {
             ApiError::bad_request(format!("operation {number}: {}", error.message))
         };
         let mut request = operation.request().and_then(|it| it.within(limits)).map_err(wrong)?;
-        let options = match &mut request {
-            DataRequest::Get(_, options)
-            | DataRequest::Remove(_, options)
-            | DataRequest::Increment(_, _, options) => options,
-            DataRequest::Add(write) => &mut write.options,
-            DataRequest::Expire(expire) => &mut expire.options,
-        };
-        let RequestOptions { quorum, timeout, .. } = options;
-        (*quorum, *timeout) = (quorum.or(fields.quorum), timeout.or(fields.timeout_ms));
+        request.options.quorum = request.options.quorum.or(shared.quorum);
+        request.options.timeout = request.options.timeout.or(shared.timeout);
         Ok(request)
     });
     requests.collect()
@@ -55,33 +52,31 @@ pub(crate) fn parse_batch(body: &[u8], limits: SizeLimits) -> Result<Vec<DataReq
 
 /// Parses a listing.
 pub(crate) fn parse_listing(body: &[u8]) -> Result<Listing, ApiError> {
-    let fields: ListFields<'_> = parse(or_empty(body), LIST_FORM, "")?;
+    let fields: KeysRequest<'_> = parse(or_empty(body), LIST_FORM, "")?;
     let wrong = |what: &str| ApiError::bad_request(format!("{what}; expected {LIST_FORM}"));
-    let from = fields.cursor.map(|cursor| cursor.parse().map_err(|_| wrong("invalid cursor")));
-    let limit = fields.limit.and_then(|limit| usize::try_from(limit).ok());
-    Ok(Listing {
-        prefix: prefix(fields.prefix),
-        from: from.transpose()?.unwrap_or_default(),
-        limit: limit.unwrap_or(PAGE_KEYS),
-    })
+    let from = fields.cursor.0.map(|cursor| cursor.parse().map_err(|_| wrong("invalid cursor")));
+    let from = from.transpose()?.unwrap_or_default();
+    Ok(Listing { prefix: prefix(fields.prefix.0), from, limit: fields.limit.or_default() })
+}
+
+/// Parses a listing of members.
+pub(crate) fn parse_members(body: &[u8]) -> Result<(MemberListing, RequestOptions), ApiError> {
+    let fields: MembersRequest<'_> = parse(body, KEY_FORM, OPTIONAL_MEMBERS_FIELDS)?;
+    let start = fields.key.with(&fields.cursor)?;
+    let (key, after) = (start.whole(), fields.cursor.0.map(|_| start));
+    let listing = MemberListing { key, after, limit: fields.limit.or_default() };
+    Ok((listing, options(fields.quorum, fields.timeout_ms)))
 }
 
 /// Parses a count. Returns the prefix.
 pub(crate) fn parse_count(body: &[u8]) -> Result<Vec<u8>, ApiError> {
-    let fields: CountFields<'_> = parse(or_empty(body), COUNT_FORM, "")?;
-    Ok(prefix(fields.prefix))
+    let fields: CountRequest<'_> = parse(or_empty(body), COUNT_FORM, "")?;
+    Ok(prefix(fields.prefix.0))
 }
 
 /// Parses an export. Returns the prefix and the format.
 pub(crate) fn parse_export(body: &[u8]) -> Result<(Vec<u8>, Format), ApiError> {
-    #[derive(Deserialize, Default)]
-    #[serde(default, deny_unknown_fields)]
-    struct Fields<'a> {
-        #[serde(borrow)]
-        prefix: Option<JsonBytes<'a>>,
-        format: Format,
-    }
-    let fields: Fields<'_> =
+    let fields: ExportRequest<'_> =
         parse(or_empty(body), r#"{"prefix": string, "format": "json" or "rdb"}"#, "")?;
     Ok((prefix(fields.prefix), fields.format))
 }
@@ -95,70 +90,100 @@ fn prefix(given: Option<JsonBytes<'_>>) -> Vec<u8> {
     given.map(|prefix| prefix.as_bytes().to_vec()).unwrap_or_default()
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct BatchFields<'a> {
+pub(crate) struct BatchRequest<'a> {
     #[serde(borrow)]
+    #[schemars(length(min = 1, max = MAX_OPERATIONS))]
     operations: Vec<Operation<'a>>,
-    #[serde(default, deserialize_with = "quorum")]
-    quorum: Option<QuorumSpec>,
-    #[serde(default, deserialize_with = "timeout_ms")]
-    timeout_ms: Option<Duration>,
+    #[serde(default)]
+    quorum: Optional<Quorum>,
+    #[serde(default)]
+    timeout_ms: Optional<Timeout>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 enum Operation<'a> {
     #[serde(borrow)]
-    Get(GetFields<'a>),
-    #[serde(borrow)]
-    Add(KeyValueFields<'a>),
-    #[serde(borrow)]
-    Remove(KeyFields<'a>),
-    #[serde(borrow)]
-    Expire(ExpireFields<'a>),
-    #[serde(borrow)]
-    Increment(IncrementFields<'a>),
+    Get(GetRequest<'a>),
+    Add(AddRequest<'a>),
+    Remove(RemoveRequest<'a>),
+    Expire(ExpireRequest<'a>),
+    Increment(IncrementRequest<'a>),
 }
 
 impl Operation<'_> {
     fn request(&self) -> Result<DataRequest, ApiError> {
         match self {
-            Self::Get(fields) => {
-                fields.request().map(|(key, options)| DataRequest::Get(key, options))
-            }
-            Self::Add(fields) => fields.request().map(DataRequest::Add),
-            Self::Remove(fields) => {
-                fields.request().map(|(key, options)| DataRequest::Remove(key, options))
-            }
-            Self::Expire(fields) => fields.request().map(DataRequest::Expire),
+            Self::Get(fields) => fields.request(),
+            Self::Add(fields) => fields.request(),
+            Self::Remove(fields) => fields.request(),
+            Self::Expire(fields) => fields.request(),
             Self::Increment(fields) => fields.request(),
         }
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ListFields<'a> {
-    #[serde(borrow, default, deserialize_with = "not_null")]
-    prefix: Option<JsonBytes<'a>>,
-    #[serde(default, deserialize_with = "limit")]
-    limit: Option<u64>,
-    #[serde(borrow, default, deserialize_with = "not_null")]
-    cursor: Option<Cow<'a, str>>,
+pub(crate) struct KeysRequest<'a> {
+    #[serde(borrow, default)]
+    prefix: Optional<JsonBytes<'a>>,
+    #[serde(default)]
+    limit: Optional<Limit>,
+    /// The `next` of the previous page.
+    #[serde(default)]
+    #[schemars(pattern(CURSOR_PATTERN))]
+    cursor: Optional<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct CountFields<'a> {
-    #[serde(borrow, default, deserialize_with = "not_null")]
+pub(crate) struct CountRequest<'a> {
+    #[serde(borrow, default)]
+    prefix: Optional<JsonBytes<'a>>,
+}
+
+#[derive(Deserialize, Default, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ExportRequest<'a> {
+    #[serde(borrow)]
     prefix: Option<JsonBytes<'a>>,
+    format: Format,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MembersRequest<'a> {
+    #[serde(borrow)]
+    key: KeyField<'a>,
+    /// The `next` of the previous page.
+    #[serde(borrow, default, alias = "after")]
+    cursor: Optional<MemberField<'a>>,
+    #[serde(default)]
+    limit: Optional<Limit>,
+    #[serde(default)]
+    quorum: Optional<Quorum>,
+    #[serde(default)]
+    timeout_ms: Optional<Timeout>,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::Cursor;
+    use crate::adapters::http::json::{fields::Action, option_fields::PAGE_KEYS};
+    use crate::domain::{Cursor, QuorumSpec};
+    use std::time::Duration;
+
+    #[test]
+    fn members_continue_at_the_cursor_also_under_its_former_name() {
+        let after = |body: &str| parse_members(body.as_bytes()).unwrap().0.after;
+        assert_eq!(after(r#"{"key":"k"}"#), None);
+        for body in [r#"{"key":"k","cursor":"m"}"#, r#"{"key":"k","after":"m"}"#] {
+            assert_eq!(after(body).unwrap().member(), Some(&b"m"[..]));
+        }
+    }
 
     #[test]
     fn the_options_of_a_batch_apply_to_operations_without_their_own() {
@@ -166,16 +191,13 @@ mod tests {
             "ttl_ms":5}},{"remove":{"key":"c"}},{"expire":{"key":"d","ttl_ms":null}}],"quorum":"all"}"#;
         let all = Some(QuorumSpec::All);
         let requests = parse_batch(body, SizeLimits::Http).unwrap();
-        let [
-            DataRequest::Get(_, get),
-            DataRequest::Add(add),
-            DataRequest::Remove(_, remove),
-            DataRequest::Expire(expire),
-        ] = &requests[..]
-        else {
-            panic!("{requests:?}")
-        };
-        assert_eq!([get.quorum, remove.quorum, expire.options.quorum], [all; 3]);
+        let [get, add, remove, expire] = &requests[..] else { panic!("{requests:?}") };
+        assert_eq!([&get.action, &remove.action], [&Action::Get, &Action::Remove]);
+        assert!(matches!(
+            (&add.action, &expire.action),
+            (Action::Add { .. }, Action::Expire(None, _))
+        ));
+        assert_eq!([get.options.quorum, remove.options.quorum, expire.options.quorum], [all; 3]);
         assert_eq!(add.options.quorum, Some(QuorumSpec::ONE));
         assert_eq!(add.options.ttl, Some(Duration::from_millis(5)));
     }

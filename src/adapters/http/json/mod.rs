@@ -1,10 +1,9 @@
-//! Bodies: requests are parsed and responses written without copies.
+//! Bodies: requests are parsed and responses written without copies. The `OpenAPI` description is derived from these types.
 
 pub(crate) mod fields;
 pub(crate) mod json_text;
 pub(crate) mod layout;
 pub(crate) mod many_fields;
-pub(crate) mod member_fields;
 pub(crate) mod option_fields;
 pub(crate) mod pieces;
 pub(crate) mod render;

@@ -1,23 +1,104 @@
-//! The optional fields of requests: quorum, times and consistency.
+//! The types of the optional fields of requests. Each has its parser and its schema.
 
 use std::fmt;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use crate::domain::QuorumSpec;
-use crate::ports::Consistency;
+use crate::ports::{Consistency, RequestOptions};
 
 /// The longest timeout that a client may request.
 pub(crate) const MAX_TIMEOUT_MS: u64 = 10_000;
 
 /// The maximum number of keys in a page.
-pub(crate) const MAX_PAGE_KEYS: u64 = 10_000;
+const MAX_PAGE_KEYS: u64 = 10_000;
+
+/// The number of keys in a page if the request does not say.
+pub(super) const PAGE_KEYS: usize = 1_000;
 
 /// The longest time to live: 100 years.
 pub(crate) const MAX_TTL_MS: u64 = 100 * 365 * 24 * 3_600_000;
+
+/// A field that may be absent, but not null. It needs `#[serde(default)]`.
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[serde(from = "T")]
+#[schemars(inline, description = "")]
+pub(crate) struct Optional<T>(pub(crate) Option<T>);
+
+impl<T> Default for Optional<T> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<T> From<T> for Optional<T> {
+    fn from(value: T) -> Self {
+        Self(Some(value))
+    }
+}
+
+/// Declares the type of a field that a visitor parses. The attributes give its schema.
+macro_rules! field {
+    ($(#[$attribute:meta])* $name:ident($inner:ty) = $visitor:expr) => {
+        #[derive(Clone, Copy, JsonSchema)]
+        #[schemars(inline)]
+        $(#[$attribute])*
+        pub(crate) struct $name(pub(super) $inner);
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(field: D) -> Result<Self, D::Error> {
+                field.deserialize_any($visitor).map(Self)
+            }
+        }
+    };
+}
+
+field! {
+    /// A number of nodes, majority or all, instead of the configured quorum.
+    #[schemars(with = "serde_json::Value", extend("oneOf" = [
+        { "type": "integer", "minimum": 1, "maximum": u32::MAX },
+        { "type": "string", "enum": ["majority", "all"] },
+    ]))]
+    Quorum(QuorumSpec) = QuorumVisitor
+}
+field! {
+    /// Milliseconds, instead of the configured timeout.
+    #[schemars(extend("minimum" = 1, "maximum" = MAX_TIMEOUT_MS))]
+    Timeout(u64) = WholeVisitor("timeout_ms", MAX_TIMEOUT_MS)
+}
+field! {
+    /// Milliseconds until the key expires.
+    #[schemars(extend("minimum" = 1, "maximum" = MAX_TTL_MS))]
+    Ttl(u64) = WholeVisitor("ttl_ms", MAX_TTL_MS)
+}
+field! {
+    /// The length of a page.
+    #[schemars(extend("minimum" = 1, "maximum" = MAX_PAGE_KEYS, "default" = PAGE_KEYS))]
+    Limit(u64) = WholeVisitor("limit", MAX_PAGE_KEYS)
+}
+field! {
+    #[schemars(extend("minimum" = i64::MIN, "maximum" = i64::MAX, "default" = 1))]
+    Increment(i64) = IncrementVisitor
+}
+field! {
+    #[schemars(with = "String", extend("enum" = ["default", "confirmed"]))]
+    ReadConsistency(Consistency) = ConsistencyVisitor
+}
+
+impl Optional<Limit> {
+    pub(super) fn or_default(self) -> usize {
+        self.0.and_then(|limit| usize::try_from(limit.0).ok()).unwrap_or(PAGE_KEYS)
+    }
+}
+
+pub(super) fn options(quorum: Optional<Quorum>, timeout: Optional<Timeout>) -> RequestOptions {
+    let timeout = timeout.0.map(|ms| Duration::from_millis(ms.0));
+    RequestOptions { quorum: quorum.0.map(|it| it.0), timeout, ..RequestOptions::default() }
+}
 
 struct QuorumVisitor;
 
@@ -51,10 +132,6 @@ impl Visitor<'_> for QuorumVisitor {
 
 /// A field with a whole number from 1: its name, and the highest number.
 struct WholeVisitor(&'static str, u64);
-
-const TIMEOUT: WholeVisitor = WholeVisitor("timeout_ms", MAX_TIMEOUT_MS);
-const TTL: WholeVisitor = WholeVisitor("ttl_ms", MAX_TTL_MS);
-const LIMIT: WholeVisitor = WholeVisitor("limit", MAX_PAGE_KEYS);
 
 impl Visitor<'_> for WholeVisitor {
     type Value = u64;
@@ -131,51 +208,4 @@ impl Visitor<'_> for ConsistencyVisitor {
             _ => Err(E::invalid_value(Unexpected::Str(text), &self)),
         }
     }
-}
-
-// This is only called if the field is present, so `null` is an error like any other wrong type.
-pub(super) fn quorum<'de, D: Deserializer<'de>>(field: D) -> Result<Option<QuorumSpec>, D::Error> {
-    field.deserialize_any(QuorumVisitor).map(Some)
-}
-
-pub(super) fn increment<'de, D: Deserializer<'de>>(field: D) -> Result<Option<i64>, D::Error> {
-    field.deserialize_any(IncrementVisitor).map(Some)
-}
-
-pub(super) fn timeout_ms<'de, D: Deserializer<'de>>(
-    field: D,
-) -> Result<Option<Duration>, D::Error> {
-    field.deserialize_any(TIMEOUT).map(|ms| Some(Duration::from_millis(ms)))
-}
-
-pub(super) fn limit<'de, D: Deserializer<'de>>(field: D) -> Result<Option<u64>, D::Error> {
-    field.deserialize_any(LIMIT).map(Some)
-}
-
-pub(super) fn ttl_ms<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Duration>, D::Error> {
-    field.deserialize_any(TTL).map(|ms| Some(Duration::from_millis(ms)))
-}
-
-/// A field may be absent, but not null.
-pub(super) fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    field: D,
-) -> Result<Option<T>, D::Error> {
-    T::deserialize(field).map(Some)
-}
-
-/// For `/expire`, `null` means that the key never expires.
-pub(super) fn ttl_ms_or_null<'de, D: Deserializer<'de>>(
-    field: D,
-) -> Result<Option<Duration>, D::Error> {
-    struct Ttl(Duration);
-    impl<'de> Deserialize<'de> for Ttl {
-        fn deserialize<D: Deserializer<'de>>(field: D) -> Result<Self, D::Error> {
-            field.deserialize_any(TTL).map(Duration::from_millis).map(Self)
-        }
-    }
-    Ok(Option::<Ttl>::deserialize(field)?.map(|ttl| ttl.0))
-}
-
-pub(super) fn consistency<'de, D: Deserializer<'de>>(field: D) -> Result<Consistency, D::Error> {
-    field.deserialize_any(ConsistencyVisitor)
 }

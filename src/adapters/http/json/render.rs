@@ -1,26 +1,25 @@
-//! Writes responses. Each goes into one buffer, with the fields in the documented order, and is sent together with
-//! its head. Only long values stay where they are.
-//!
-//! This is written by hand, not derived, because there are few shapes and this is the hot path.
+//! The types of responses, and how they are written. Each goes into one buffer, with the fields in the documented
+//! order, and is sent together with its head. Only long values stay where they are.
 
-use std::io::Write;
+use std::borrow::Cow;
 
 use axum::http::{HeaderValue, Response, StatusCode, header};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use jiff::fmt::StdIoWrite;
 use jiff::fmt::temporal::DateTimePrinter;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Serialize, Serializer};
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::adapters::clients::errors::{ApiError, Code};
 use crate::adapters::clients::metrics::ClientCall;
-use crate::adapters::entry_json::JsonValue;
-use crate::domain::{Found, Key, KeyPage, Timestamp, Value, ValueKind};
+use crate::adapters::entry_json::{JsonBytes, JsonValue};
+use crate::domain::{Found, Key, NodeId, Timestamp, Value, ValueKind};
 use crate::ports::{Answer, MemberPage, Verdict};
 
-use super::json_text::{is_plain, push_text};
+use super::json_text::{BytesAsText, is_plain};
 use super::pieces::Pieces;
 use super::status::status;
-use crate::adapters::clients::errors::{ApiError, Code};
 
 /// A complete response body.
 pub(crate) type ResponseBody = Pieces;
@@ -28,10 +27,11 @@ pub(crate) type ResponseBody = Pieces;
 /// RFC 3339 with nine decimal places, so that timestamps also sort as text.
 const NANOSECONDS: DateTimePrinter = DateTimePrinter::new().precision(Some(9));
 
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
+pub(crate) const JSON: &str = "application/json";
+pub(crate) const BINARY: &str = "application/octet-stream";
 
 /// Space for a response without its key and value.
-pub(super) const ENVELOPE_BYTES: usize = 256;
+const ENVELOPE_BYTES: usize = 256;
 
 /// Space for the fields of a member, without its name and value.
 const MEMBER_BYTES: usize = 96;
@@ -40,197 +40,144 @@ const MEMBER_BYTES: usize = 96;
 /// costs less than a second write.
 const LONG_VALUE_BYTES: usize = 16 * 1_024;
 
-/// The response to `/get` or `/remove`.
-pub(crate) fn answer(call: ClientCall, key: &Key, answer: &Answer) -> Response<ResponseBody> {
-    envelope(key, answer, is_plain, |out| {
-        if key.is_part() && answer.timestamp.is_none() && answer.verdict == Verdict::Success {
-            out.extend_from_slice(br#""The member does not exist.""#);
-        } else {
-            push_message(out, call, answer);
+/// The id of a node.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(inline, with = "String", extend("pattern" = "^[0-9a-fA-F]{16}$"))]
+pub(crate) struct Id(pub(crate) NodeId);
+
+#[derive(JsonSchema)]
+#[schemars(inline, with = "String", extend("format" = "date-time"))]
+pub(crate) struct Time(pub(crate) Timestamp);
+
+impl Serialize for Time {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // Nothing here can fail, because every `u64` of nanoseconds is a valid time, up to the year 2554.
+        let time = jiff::Timestamp::from_nanosecond(self.0.as_nanos().into()).unwrap_or_default();
+        let mut text = *b"1970-01-01T00:00:00.000000000Z";
+        NANOSECONDS.print_timestamp(&time, StdIoWrite(text.as_mut_slice())).ok();
+        serializer.serialize_str(std::str::from_utf8(&text).unwrap_or_default())
+    }
+}
+
+/// A value, in the form in which it was written. The element of a set has none.
+#[derive(JsonSchema)]
+#[schemars(inline, with = "Option<JsonValue<'_>>")]
+struct StoredValue<'a>(Option<&'a Value>);
+
+impl Serialize for StoredValue<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0.map(|value| (value, value.kind())) {
+            None | Some((_, ValueKind::Nothing)) => serializer.serialize_none(),
+            // For `BytesAsText`, which is much faster than `serialize_str`.
+            Some((value, ValueKind::Text)) => serializer.serialize_bytes(value.as_bytes()),
+            Some((value, _)) => JsonValue::of(value).serialize(serializer),
         }
-    })
-}
-
-/// The response to `/add`. `known_as_plain` means that the value needs no escaping.
-pub(crate) fn written(key: &Key, answer: &Answer, known_as_plain: bool) -> Response<ResponseBody> {
-    let is_plain = |value: &[u8]| known_as_plain || is_plain(value);
-    envelope(key, answer, is_plain, |out| push_message(out, ClientCall::Add, answer))
-}
-
-/// The response to a confirmed read.
-pub(crate) fn confirmed(key: &Key, answer: &Answer) -> Response<ResponseBody> {
-    envelope(key, answer, is_plain, |out| match answer.verdict {
-        Verdict::Success => push_message(out, ClientCall::Get, answer),
-        Verdict::Partial => push_unconfirmed(out, answer),
-    })
-}
-
-fn envelope(
-    key: &Key,
-    answer: &Answer,
-    is_plain: impl FnOnce(&[u8]) -> bool,
-    push_message: impl FnOnce(&mut Vec<u8>),
-) -> Response<ResponseBody> {
-    let is_text = |value: &&Value| value.kind() == ValueKind::Text;
-    let long =
-        answer.value.as_ref().filter(is_text).filter(|value| {
-            value.as_bytes().len() >= LONG_VALUE_BYTES && is_plain(value.as_bytes())
-        });
-    let copied = answer.value.as_ref().filter(|_| long.is_none());
-    let value_bytes = copied.map_or(0, |value| value.as_bytes().len());
-    let mut out = Vec::with_capacity(ENVELOPE_BYTES + key.as_bytes().len() + value_bytes);
-    push_status_and_key(&mut out, key, answer.verdict);
-    out.extend_from_slice(br#","value":"#);
-    if let Some(value) = long {
-        out.push(b'"');
-        let mut after = Vec::with_capacity(ENVELOPE_BYTES);
-        after.push(b'"');
-        push_after_value(&mut after, answer, push_message);
-        return json(StatusCode::OK, Pieces::around(out, value.clone(), after));
-    }
-    push_value(&mut out, copied);
-    push_after_value(&mut out, answer, push_message);
-    json(StatusCode::OK, out)
-}
-
-/// The element of a set has no value.
-fn push_value(out: &mut Vec<u8>, value: Option<&Value>) {
-    match value.map(|value| (value, value.kind())) {
-        Some((value, ValueKind::Text)) => push_text(out, value.as_bytes()),
-        None | Some((_, ValueKind::Nothing)) => out.extend_from_slice(b"null"),
-        Some((
-            value,
-            ValueKind::Score | ValueKind::Element | ValueKind::StreamEntry | ValueKind::StreamState,
-        )) => {
-            // This cannot fail: memory accepts every write.
-            serde_json::to_writer(out, &JsonValue::of(value)).ok();
-        }
-        Some((value, _)) => push_binary(out, value.as_bytes()),
     }
 }
 
-/// Bytes that are not text, in the form of [`JsonBytes`](crate::adapters::entry_json::JsonBytes).
-fn push_binary(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.extend_from_slice(br#"{"base64":""#);
-    out.extend_from_slice(STANDARD.encode(bytes).as_bytes());
-    out.extend_from_slice(br#""}"#);
+/// A response that is never partial: its status, and then the fields of `T`.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "{T}", description = "")]
+pub(crate) struct Success<T> {
+    #[schemars(extend("const" = "success"))]
+    status: &'static str,
+    #[serde(flatten)]
+    fields: T,
 }
 
-fn push_after_value(out: &mut Vec<u8>, answer: &Answer, push_message: impl FnOnce(&mut Vec<u8>)) {
-    out.extend_from_slice(br#","timestamp":"#);
-    push_optional_timestamp(out, answer.timestamp);
-    if let Some(expires) = answer.expires {
-        out.extend_from_slice(br#","expires":"#);
-        push_timestamp(out, expires);
-    }
-    push_quorum(out, answer, push_message);
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Done<'a> {
+    pub(crate) message: &'a str,
 }
 
-/// The last fields of an answer.
-fn push_quorum(out: &mut Vec<u8>, answer: &Answer, push_message: impl FnOnce(&mut Vec<u8>)) {
-    out.extend_from_slice(br#","quorum":{"required":"#);
-    push_number(out, answer.required.into());
-    out.extend_from_slice(br#","achieved":"#);
-    push_number(out, answer.achieved.into());
-    out.extend_from_slice(br#"},"message":"#);
-    push_message(out);
-    out.push(b'}');
+/// Why a request was refused.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Error")]
+pub(crate) struct Refusal<'a> {
+    #[schemars(extend("const" = "error"))]
+    status: &'static str,
+    #[schemars(extend("enum" = Code::ALL.map(Code::as_str)))]
+    code: &'static str,
+    message: &'a str,
 }
 
-/// The response to `/expire`.
-pub(crate) fn expiry(key: &Key, answer: &Answer) -> Response<ResponseBody> {
-    let mut out = Vec::with_capacity(ENVELOPE_BYTES + key.as_bytes().len());
-    push_status_and_key(&mut out, key, answer.verdict);
-    let is_applied = answer.timestamp.is_some();
-    out.extend_from_slice(if is_applied {
-        br#","applied":true,"expires":"#
-    } else {
-        br#","applied":false,"expires":"#
-    });
-    push_optional_timestamp(&mut out, answer.expires);
-    out.extend_from_slice(br#","timestamp":"#);
-    push_optional_timestamp(&mut out, answer.timestamp);
-    push_quorum(&mut out, answer, |out| {
-        if is_applied {
-            return push_message(out, ClientCall::Expire, answer);
-        }
-        out.extend_from_slice(match answer.verdict {
-            Verdict::Success => {
-                br#""Nothing was changed: the key does not exist, or the condition is not met.""#
-            }
-            Verdict::Partial => br#""Nothing was changed: too few nodes answered.""#,
-        });
-    });
-    json(StatusCode::OK, out)
+/// A response about one key.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "{T}")]
+pub(crate) struct Envelope<'a, T> {
+    /// partial: fewer nodes than required answered. A write may have happened, and will spread.
+    #[schemars(extend("enum" = ["success", "partial"]))]
+    status: &'static str,
+    key: JsonBytes<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "JsonBytes<'_>")]
+    member: Option<JsonBytes<'a>>,
+    #[serde(flatten)]
+    fields: T,
+    quorum: QuorumCounts,
+    message: &'a str,
 }
 
-fn push_status_and_key(out: &mut Vec<u8>, key: &Key, verdict: Verdict) {
-    out.extend_from_slice(match verdict {
-        Verdict::Success => br#"{"status":"success","key":"#,
-        Verdict::Partial => br#"{"status":"partial","key":"#,
-    });
-    push_key(out, key);
-    if let Some(member) = key.member() {
-        out.extend_from_slice(br#","member":"#);
-        push_bytes(out, member);
-    }
+#[derive(Serialize, JsonSchema)]
+struct QuorumCounts {
+    required: u32,
+    achieved: u32,
 }
 
-fn push_key(out: &mut Vec<u8>, key: &Key) {
-    push_bytes(out, key.as_bytes());
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Answer")]
+pub(crate) struct Versioned<'a> {
+    value: StoredValue<'a>,
+    /// The version of the value; null if the key does not exist.
+    timestamp: Option<Time>,
+    /// Absent if it never expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Time")]
+    expires: Option<Time>,
 }
 
-/// A string if it is text.
-fn push_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => push_text(out, text),
-        Err(_) => push_binary(out, bytes),
-    }
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Expiry {
+    applied: bool,
+    expires: Option<Time>,
+    timestamp: Option<Time>,
 }
 
-/// The response to `/members`.
-pub(crate) fn members(key: &Key, page: &MemberPage) -> Response<ResponseBody> {
-    let length = |(member, found): &(Key, Found)| {
-        member.stored().len() + found.value.as_bytes().len() + MEMBER_BYTES
-    };
-    let length: usize = page.members.iter().map(length).sum();
-    let mut out = Vec::with_capacity(ENVELOPE_BYTES + length);
-    push_status_and_key(&mut out, key, page.answer.verdict);
-    out.extend_from_slice(br#","members":["#);
-    push_list(&mut out, &page.members, |out, (member, found)| {
-        out.extend_from_slice(br#"{"member":"#);
-        push_bytes(out, member.member().unwrap_or_default());
-        out.extend_from_slice(br#","value":"#);
-        push_value(out, Some(&found.value));
-        out.extend_from_slice(br#","timestamp":"#);
-        push_timestamp(out, found.timestamp);
-        if let Some(expires) = found.expires {
-            out.extend_from_slice(br#","expires":"#);
-            push_timestamp(out, expires);
-        }
-        out.push(b'}');
-    });
-    out.extend_from_slice(br#"],"next":"#);
-    match page.next.as_ref().and_then(Key::member) {
-        Some(next) => push_bytes(&mut out, next),
-        None => out.extend_from_slice(b"null"),
-    }
-    if let Some(expires) = page.answer.expires {
-        out.extend_from_slice(br#","expires":"#);
-        push_timestamp(&mut out, expires);
-    }
-    push_quorum(&mut out, &page.answer, |out| match page.answer.verdict {
-        Verdict::Success => push_text(out, "Operation completed successfully."),
-        Verdict::Partial => push_message(out, ClientCall::Members, &page.answer),
-    });
-    json(StatusCode::OK, out)
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Members<'a> {
+    #[serde(rename = "members")]
+    page: Vec<ListedMember<'a>>,
+    /// The cursor of the next page; null at the end.
+    next: Option<JsonBytes<'a>>,
+    /// Absent if it never expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Time")]
+    expires: Option<Time>,
 }
 
-pub(super) fn push_optional_timestamp(out: &mut Vec<u8>, timestamp: Option<Timestamp>) {
-    match timestamp {
-        Some(timestamp) => push_timestamp(out, timestamp),
-        None => out.extend_from_slice(b"null"),
-    }
+#[derive(Serialize, JsonSchema)]
+struct ListedMember<'a> {
+    member: JsonBytes<'a>,
+    value: StoredValue<'a>,
+    timestamp: Time,
+    /// Absent if it never expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Time")]
+    expires: Option<Time>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Batch {
+    status: WorstStatus,
+    // The results are JSON already, so `batch` inserts them.
+    #[schemars(schema_with = "results_schema")]
+    results: [(); 0],
+}
+
+fn results_schema(types: &mut SchemaGenerator) -> Schema {
+    let answer = types.subschema_for::<Envelope<Versioned>>();
+    let expiry = types.subschema_for::<Envelope<Expiry>>();
+    json_schema!({ "type": "array", "items": { "oneOf": [answer, expiry, types.subschema_for::<Refusal>()] } })
 }
 
 /// The body of a response to a batch, and the turn that it ends when it is sent.
@@ -246,11 +193,65 @@ impl AsRef<[u8]> for BodyWithPermit {
 }
 
 /// The worst status of the operations in a batch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum WorstStatus {
     Success,
     Partial,
     Error,
+}
+
+/// The response to a call that returns a value. `known_as_plain` means that the value needs no escaping.
+pub(crate) fn answer(
+    key: &Key,
+    answer: &Answer,
+    message: &str,
+    known_as_plain: bool,
+) -> Response<ResponseBody> {
+    let long = answer.value.as_ref().filter(|value| {
+        value.kind() == ValueKind::Text
+            && value.as_bytes().len() >= LONG_VALUE_BYTES
+            && (known_as_plain || is_plain(value.as_bytes()))
+    });
+    let copied = answer.value.as_ref().filter(|_| long.is_none());
+    let (timestamp, expires) = (answer.timestamp.map(Time), answer.expires.map(Time));
+    let fields = Versioned { value: StoredValue(copied), timestamp, expires };
+    let mut out =
+        envelope(key, answer, fields, message, copied.map_or(0, |it| it.as_bytes().len()));
+    let Some(value) = long else { return document(out) };
+    // The value replaces the last `null` of this form. Only fields without text from clients follow it.
+    let field = br#""value":null"#;
+    let end = memchr::memmem::rfind(&out, field).unwrap_or_default() + field.len();
+    let mut after = out.split_off(end);
+    out.truncate(end - "null".len());
+    out.push(b'"');
+    after.insert(0, b'"');
+    document(Pieces::around(out, value.clone(), after))
+}
+
+/// The response to `/expire`.
+pub(crate) fn expiry(key: &Key, answer: &Answer) -> Response<ResponseBody> {
+    let (timestamp, expires) = (answer.timestamp.map(Time), answer.expires.map(Time));
+    let fields = Expiry { applied: timestamp.is_some(), expires, timestamp };
+    document(envelope(key, answer, fields, &message(ClientCall::Expire, key, answer), 0))
+}
+
+/// The response to `/members`.
+pub(crate) fn members(key: &Key, page: &MemberPage) -> Response<ResponseBody> {
+    let length = |(member, found): &(Key, Found)| {
+        member.stored().len() + found.value.as_bytes().len() + MEMBER_BYTES
+    };
+    let length: usize = page.members.iter().map(length).sum();
+    let members = page.members.iter().map(|(member, found)| ListedMember {
+        member: JsonBytes::of_bytes(member.member().unwrap_or_default()),
+        value: StoredValue(Some(&found.value)),
+        timestamp: Time(found.timestamp),
+        expires: found.expires.map(Time),
+    });
+    let next = page.next.as_ref().and_then(Key::member).map(JsonBytes::of_bytes);
+    let fields = Members { page: members.collect(), next, expires: page.answer.expires.map(Time) };
+    let message = message(ClientCall::Members, key, &page.answer);
+    document(envelope(key, &page.answer, fields, &message, length))
 }
 
 /// The response to `/batch`, with the responses to its operations. The turn ends when the body is sent.
@@ -260,66 +261,29 @@ pub(crate) fn batch(
     turn: OwnedSemaphorePermit,
 ) -> Response<ResponseBody> {
     let length: usize = results.iter().map(|result| result.len() + 1).sum();
-    let mut out = Vec::with_capacity(ENVELOPE_BYTES + length);
-    out.extend_from_slice(match status {
-        WorstStatus::Success => br#"{"status":"success","results":["#,
-        WorstStatus::Partial => br#"{"status":"partial","results":["#,
-        WorstStatus::Error => br#"{"status":"error","results":["#,
-    });
-    push_list(&mut out, results, |out, result| out.extend_from_slice(result));
-    out.extend_from_slice(b"]}");
-    json(StatusCode::OK, Bytes::from_owner(BodyWithPermit { out, _turn: turn }))
-}
-
-/// The response to `/keys`.
-pub(crate) fn keys(page: &KeyPage) -> Response<ResponseBody> {
-    let length: usize = page.keys.iter().map(|key| key.as_bytes().len() + 3).sum();
-    let mut out = Vec::with_capacity(ENVELOPE_BYTES + length);
-    out.extend_from_slice(br#"{"status":"success","keys":["#);
-    push_list(&mut out, &page.keys, push_key);
-    out.extend_from_slice(br#"],"next":"#);
-    match page.next {
-        Some(next) => push_text(&mut out, &next.to_string()),
-        None => out.extend_from_slice(b"null"),
+    let mut out = to_json(&Batch { status, results: [] }, length);
+    let end = out.split_off(out.len() - "]}".len());
+    for (index, result) in results.iter().enumerate() {
+        out.extend((index > 0).then_some(b','));
+        out.extend_from_slice(result);
     }
-    out.push(b'}');
-    json(StatusCode::OK, out)
+    out.extend(end);
+    document(Bytes::from_owner(BodyWithPermit { out, _turn: turn }))
 }
 
-/// The response to `/count`.
-pub(crate) fn count(count: u64) -> Response<ResponseBody> {
-    let mut out = Vec::with_capacity(ENVELOPE_BYTES);
-    out.extend_from_slice(br#"{"status":"success","count":"#);
-    push_number(&mut out, count);
-    out.push(b'}');
-    json(StatusCode::OK, out)
-}
-
-/// A response with existing JSON text.
-pub(crate) fn document(text: Bytes) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::from(text));
-    response.headers_mut().insert(header::CONTENT_TYPE, JSON);
-    response
-}
-
-/// A success with a message.
-pub(crate) fn success_with_message(message: &str) -> Response<ResponseBody> {
-    let mut out = Vec::with_capacity(ENVELOPE_BYTES);
-    out.extend_from_slice(br#"{"status":"success","message":"#);
-    push_text(&mut out, message);
-    out.push(b'}');
-    json(StatusCode::OK, out)
+/// A response with these fields after the status.
+pub(crate) fn success(fields: &impl Serialize) -> Response<ResponseBody> {
+    let mut out = to_json(&Success { status: "success", fields }, 0);
+    // Only the length counts towards `max_reply_memory`.
+    out.shrink_to_fit();
+    document(out)
 }
 
 /// The response to a refused request.
 pub(crate) fn refusal(refusal: &ApiError) -> Response<ResponseBody> {
-    let mut out = Vec::with_capacity(ENVELOPE_BYTES + refusal.message.len());
-    out.extend_from_slice(br#"{"status":"error","code":"#);
-    push_text(&mut out, refusal.code.as_str());
-    out.extend_from_slice(br#","message":"#);
-    push_text(&mut out, refusal.message.as_bytes());
-    out.push(b'}');
-    let mut response = json(status(refusal.code), out);
+    let body = Refusal { status: "error", code: refusal.code.as_str(), message: &refusal.message };
+    let mut response = document(to_json(&body, body.message.len()));
+    *response.status_mut() = status(refusal.code);
     let headers = response.headers_mut();
     if status(refusal.code) == StatusCode::SERVICE_UNAVAILABLE {
         headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
@@ -334,70 +298,82 @@ pub(crate) fn refusal(refusal: &ApiError) -> Response<ResponseBody> {
     response
 }
 
-pub(super) fn json(status: StatusCode, body: impl Into<ResponseBody>) -> Response<ResponseBody> {
-    let mut response = Response::new(body.into());
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, JSON);
+/// A response with existing JSON text.
+pub(crate) fn document(text: impl Into<ResponseBody>) -> Response<ResponseBody> {
+    with_media_type(JSON, text.into())
+}
+
+pub(crate) fn with_media_type<B>(media_type: &'static str, body: B) -> Response<B> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
     response
 }
 
-fn push_message(out: &mut Vec<u8>, call: ClientCall, answer: &Answer) {
+/// The `message` in the response to this call.
+pub(crate) fn message(call: ClientCall, key: &Key, answer: &Answer) -> Cow<'static, str> {
+    use ClientCall::{Expire, Get, Increment, Members, Remove};
     let existed = answer.timestamp.is_some();
     if answer.verdict == Verdict::Success {
-        out.extend_from_slice(match (call, existed) {
-            (ClientCall::Get | ClientCall::Remove, false) => br#""The key does not exist.""#,
-            (ClientCall::Remove, true) => br#""Key successfully removed.""#,
-            _ => br#""Operation completed successfully.""#,
+        return Cow::Borrowed(match (call, existed) {
+            (Get | Remove | Increment, false) if key.is_part() => "The member does not exist.",
+            (Get | Remove, false) => "The key does not exist.",
+            (Remove, true) => "Key successfully removed.",
+            (Expire, false) => {
+                "Nothing was changed: the key does not exist, or the condition is not met."
+            }
+            _ => "Operation completed successfully.",
         });
-        return;
     }
     let Answer { achieved, required, .. } = *answer;
     let consequence = match (call, existed) {
-        (ClientCall::Members, _) => "the list of members is based on their answers only",
-        (ClientCall::Get, true) => "this is the newest value among their answers",
-        (ClientCall::Get, false) => "the key does not exist on them",
+        (Expire, false) => return "Nothing was changed: too few nodes answered.".into(),
+        (Members, _) => "the list of members is based on their answers only",
+        (Get, true) => "this is the newest value among their answers",
+        (Get, false) => "the key does not exist on them",
         _ => "the operation may have happened, and may still spread to the other nodes",
     };
-    write!(
-        out,
-        r#""Only {achieved} of the {required} nodes required by the quorum answered in time; {consequence}.""#
-    )
-    .unwrap_or_default();
+    format!("Only {achieved} of the {required} nodes required by the quorum answered in time; {consequence}.").into()
 }
 
-fn push_unconfirmed(out: &mut Vec<u8>, answer: &Answer) {
+/// The `message` in the response to a confirmed read that missed its quorum.
+pub(crate) fn unconfirmed(answer: &Answer) -> String {
     let Answer { achieved, required, .. } = *answer;
     let finding = match answer.timestamp {
         Some(_) => "confirmed this version in time",
         None => "confirmed in time that the key does not exist",
     };
-    write!(
-        out,
-        r#""Only {achieved} of the {required} nodes required by the quorum {finding}; a later read may return an older version.""#
+    format!(
+        "Only {achieved} of the {required} nodes required by the quorum {finding}; a later read may return an older version."
     )
-    .unwrap_or_default();
 }
 
-pub(super) fn push_list<T>(out: &mut Vec<u8>, items: &[T], push: impl Fn(&mut Vec<u8>, &T)) {
-    for (index, item) in items.iter().enumerate() {
-        if index > 0 {
-            out.push(b',');
-        }
-        push(out, item);
-    }
+fn envelope(
+    key: &Key,
+    answer: &Answer,
+    fields: impl Serialize,
+    message: &str,
+    data_bytes: usize,
+) -> Vec<u8> {
+    let status = if answer.verdict == Verdict::Success { "success" } else { "partial" };
+    let quorum = QuorumCounts { required: answer.required, achieved: answer.achieved };
+    let member = key.member().map(JsonBytes::of_bytes);
+    let body = Envelope {
+        status,
+        key: JsonBytes::of_bytes(key.as_bytes()),
+        member,
+        fields,
+        quorum,
+        message,
+    };
+    to_json(&body, key.stored().len() + data_bytes)
 }
 
-// Writing to a `Vec` cannot fail, here and elsewhere in this file.
-fn push_timestamp(out: &mut Vec<u8>, timestamp: Timestamp) {
-    // This cannot fail, because every `u64` of nanoseconds is a valid time, up to the year 2554.
-    let time = jiff::Timestamp::from_nanosecond(timestamp.as_nanos().into()).unwrap_or_default();
-    out.push(b'"');
-    NANOSECONDS.print_timestamp(&time, &mut *out).unwrap_or_default();
-    out.push(b'"');
-}
-
-pub(super) fn push_number(out: &mut Vec<u8>, number: u64) {
-    serde_json::to_writer(out, &number).unwrap_or_default();
+/// `data_bytes` estimates the length of the keys and values in the body.
+fn to_json(body: &impl Serialize, data_bytes: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(ENVELOPE_BYTES + data_bytes);
+    // This cannot fail: memory accepts every write.
+    body.serialize(&mut serde_json::Serializer::with_formatter(&mut out, BytesAsText)).ok();
+    out
 }
 
 #[cfg(test)]
@@ -408,9 +384,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn shown(timestamp: u64) -> String {
-        let mut out = Vec::new();
-        push_timestamp(&mut out, Timestamp::from_nanos(timestamp));
-        String::from_utf8(out).unwrap()
+        serde_json::to_string(&Time(Timestamp::from_nanos(timestamp))).unwrap()
     }
 
     #[test]
@@ -430,9 +404,7 @@ mod tests {
             achieved: 1,
             wait_times: WaitTimes::default(),
         };
-        let mut out = Vec::new();
-        push_message(&mut out, call, &answer);
-        serde_json::from_slice(&out).unwrap()
+        message(call, &Key::new("k").unwrap(), &answer).into_owned()
     }
 
     async fn body_of(value: &str) -> Vec<u8> {
@@ -445,7 +417,9 @@ mod tests {
             achieved: 1,
             wait_times: WaitTimes::default(),
         };
-        let body = super::answer(ClientCall::Get, &Key::new("k").unwrap(), &answer).into_body();
+        let key = Key::new("k").unwrap();
+        let body = super::answer(&key, &answer, &message(ClientCall::Get, &key, &answer), false)
+            .into_body();
         let declared = hyper::body::Body::size_hint(&body).exact();
         let bytes = body.collect().await.unwrap().to_bytes();
         assert_eq!(declared, Some(bytes.len() as u64));
@@ -502,9 +476,7 @@ mod tests {
             [(Some(Timestamp::ZERO), "confirmed this version"), (None, "the key does not exist")]
         {
             answer.timestamp = timestamp;
-            let mut out = Vec::new();
-            push_unconfirmed(&mut out, &answer);
-            let said: String = serde_json::from_slice(&out).unwrap();
+            let said = unconfirmed(&answer);
             assert!(said.starts_with("Only 1 of the 2 nodes") && said.contains(finding), "{said}");
             assert!(said.ends_with("a later read may return an older version."), "{said}");
         }
@@ -522,7 +494,7 @@ mod tests {
             achieved: 1,
             wait_times: WaitTimes::default(),
         };
-        let body = answer(ClientCall::Get, &Key::new(text).unwrap(), &found).into_body();
+        let body = answer(&Key::new(text).unwrap(), &found, "", false).into_body();
         let bytes = body.collect().await.unwrap().to_bytes();
         let json: serde_json::Value = serde_json::from_slice(&bytes).unwrap();
         assert_eq!((&json["key"], &json["value"]), (&text.into(), &text.into()));

@@ -15,7 +15,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
-use crate::adapters::http::json::render_cluster::state_name;
+use crate::adapters::http::json::render_cluster::{STATES, state_name};
 use crate::domain::{MemberState, MemoryState};
 use crate::ports::{
     ClientApi, ClusterStatus, ComparisonStats, LogStats, MemberStatus, NodeStats, PeerError,
@@ -28,14 +28,6 @@ use crate::adapters::clients::metrics::{BOUNDS, ClientCall, Metrics, Outcome};
 
 /// The media type of what [`Exporter::render`] returns.
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-
-pub(crate) const STATES: [MemberState; 5] = [
-    MemberState::Joining,
-    MemberState::Alive,
-    MemberState::Suspect,
-    MemberState::Down,
-    MemberState::Left,
-];
 
 pub(crate) struct Exporter(Registry);
 

@@ -10,12 +10,17 @@
 //! Pages of allowed origins may also read the responses: the
 //! [CORS protocol](https://fetch.spec.whatwg.org/#http-cors-protocol).
 
+use std::convert::Infallible;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
-use axum::http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header,
-};
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
+use axum::response::Response;
+use tower::{Layer, ServiceExt};
+use tower_http::cors::{AllowOrigin, CorsLayer};
 
 use crate::adapters::clients::errors::{ApiError, Code};
 
@@ -66,13 +71,11 @@ impl Origins {
         Ok(())
     }
 
-    /// The origin of the page that sent the request, if it may read the response.
-    pub(crate) fn reader(&self, headers: &HeaderMap) -> Option<HeaderValue> {
-        if self.allowed.is_empty() {
-            return None;
-        }
-        let origin = find_header(headers, &header::ORIGIN)?;
-        self.allows(origin.to_str().ok()?).then(|| origin.clone())
+    /// Whether a page of an allowed origin sent the request.
+    pub(crate) fn is_allowed_page(&self, headers: &HeaderMap) -> bool {
+        self.allowed
+            .iter()
+            .any(|allowed| find_header(headers, &header::ORIGIN).is_some_and(|it| it == allowed))
     }
 
     fn allows(&self, origin: &str) -> bool {
@@ -80,40 +83,30 @@ impl Origins {
     }
 }
 
-/// Allows a page to read a response.
-pub(crate) fn allow_origin(reader: Option<HeaderValue>, answer: &mut HeaderMap) {
-    let Some(origin) = reader else { return };
-    answer.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    answer.insert(
-        header::ACCESS_CONTROL_EXPOSE_HEADERS,
-        HeaderValue::from_static(
-            "retry-after, x-request-id, lally-timestamp, lally-expires, lally-status",
-        ),
-    );
-    answer.append(header::VARY, HeaderValue::from_static("origin"));
-}
-
-/// Whether a browser asks if a page may send a request.
-pub(crate) fn is_preflight<B>(request: &Request<B>) -> bool {
-    request.method() == Method::OPTIONS
-        && find_header(request.headers(), &header::ACCESS_CONTROL_REQUEST_METHOD).is_some()
-}
-
-/// The response to a preflight request. It allows the request.
-pub(crate) fn preflight_answer<B: Default>() -> Response<B> {
-    let mut response = Response::new(B::default());
-    *response.status_mut() = StatusCode::NO_CONTENT;
-    for (name, value) in [
-        (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, PUT, DELETE"),
-        (
-            header::ACCESS_CONTROL_ALLOW_HEADERS,
-            "authorization, content-type, lally-limits, last-event-id, traceparent, x-request-id",
-        ),
-        (header::ACCESS_CONTROL_MAX_AGE, "600"),
-    ] {
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
+/// Answers a request, and lets its page read the response. Check [`Origins::is_allowed_page`] first. Other requests
+/// skip this layer, because it would add headers to every response.
+pub(crate) async fn call_with_cors(
+    router: Router,
+    request: Request,
+) -> Result<Response, Infallible> {
+    static CORS: LazyLock<CorsLayer> = LazyLock::new(|| {
+        let names =
+            |all: &'static str| all.split(' ').map(HeaderName::from_static).collect::<Vec<_>>();
+        let sent = "authorization content-type lally-limits last-event-id traceparent x-request-id";
+        let read = "retry-after x-request-id lally-timestamp lally-expires lally-status";
+        CorsLayer::new()
+            .allow_origin(AllowOrigin::mirror_request())
+            .allow_methods([Method::GET, Method::POST, Method::PUT, Method::DELETE])
+            .allow_headers(names(sent))
+            .expose_headers(names(read))
+            .max_age(Duration::from_secs(600))
+    });
+    let is_preflight = request.method() == Method::OPTIONS;
+    let mut response = CORS.layer(router).oneshot(request).await?;
+    if is_preflight {
+        *response.status_mut() = StatusCode::NO_CONTENT;
     }
-    response
+    Ok(response)
 }
 
 /// The host name in an origin.
@@ -210,13 +203,15 @@ mod tests {
         }
     }
 
-    #[test]
-    fn answers_are_for_pages_of_allowed_origins_only() {
-        let reader = |origin| origins(false).reader(&from(origin, "localhost:3000"));
-        assert_eq!(reader("http://evil.test"), None);
-        assert_eq!(reader("http://localhost:3000"), None);
-        let mut answer = HeaderMap::new();
-        allow_origin(reader("https://app.example.com"), &mut answer);
+    #[tokio::test]
+    async fn answers_are_for_pages_of_allowed_origins_only() {
+        let may_read = |origin| origins(false).is_allowed_page(&from(origin, "localhost:3000"));
+        assert!(!may_read("http://evil.test") && !may_read("http://localhost:3000"));
+        assert!(may_read("https://app.example.com"));
+        let mut request = Request::default();
+        *request.headers_mut() = from("https://app.example.com", "localhost:3000");
+        let response = call_with_cors(Router::new(), request).await.unwrap();
+        let answer = response.headers();
         assert_eq!(answer[header::ACCESS_CONTROL_ALLOW_ORIGIN], "https://app.example.com");
         assert_eq!(answer[header::VARY], "origin");
     }

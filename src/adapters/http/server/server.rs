@@ -12,7 +12,6 @@ use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use axum_server::Handle;
 use futures_util::future;
-use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioTimer;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -20,7 +19,6 @@ use tokio_rustls::rustls::ServerConfig;
 use tower::{Service, service_fn};
 
 use crate::adapters::http::api::service;
-use crate::adapters::http::json::render::ResponseBody;
 use crate::adapters::http::request::guard::Guard;
 use crate::adapters::http::{LiveOptions, Shutdown};
 use crate::ports::ClientApi;
@@ -64,13 +62,13 @@ pub async fn serve(
     let options = *live.initial();
     let metrics = live.metrics(&shutdown);
     let measured = Arc::clone(&metrics);
-    let mut service = service::measured_service::<Incoming>(api, live.clone(), guard, measured);
+    let mut service = service::measured_service(api, live.clone(), guard, measured);
     let service = service_fn(move |request: Request<Incoming>| {
         let is_long = request.headers().len() > options.max_headers;
         if is_long || head_bytes(&request) > options.max_header_bytes {
             return future::Either::Left(ready(Ok(head_too_long())));
         }
-        future::Either::Right(service.call(request))
+        future::Either::Right(service.call(request.map(Body::new)))
     });
     let accepting = Arc::clone(&metrics);
     let outgoing = Outgoing::new(options.batch_responses);
@@ -156,8 +154,8 @@ fn head_bytes<B>(request: &Request<B>) -> usize {
 }
 
 /// The same response as hyper sends if the headers exceed its buffer.
-fn head_too_long() -> Response<Either<ResponseBody, Body>> {
-    let mut response = Response::new(Either::Left(ResponseBody::from(Vec::new())));
+fn head_too_long() -> Response<Body> {
+    let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
