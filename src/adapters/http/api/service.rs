@@ -59,23 +59,10 @@ pub(crate) fn measured_service(
     let batches = Arc::new(Semaphore::new(MAX_BATCHES));
     let http = Arc::new(HttpApi { api, options, guard, metrics, exporter, ids, batches });
     let mut router = router(&http);
-    let data = |route: Route| match route.target {
-        Target::Data(call) if !call.is_raw => Some((route.method, route.path, route.access, call)),
-        _ => None,
-    };
-    let data: Arc<[_]> = routes().into_iter().filter_map(data).collect();
     service_fn(move |mut request: Request| {
         drop_trailing_slash(request.uri_mut());
         let response = if http.guard.origins.is_allowed_page(request.headers()) {
             origins::call_with_cors(router.clone(), request).boxed().left_future()
-        } else if let Some(&(.., access, call)) =
-            data.iter().find(|it| it.1 == request.uri().path() && it.0 == request.method())
-        {
-            // Calls on one key bypass the router.
-            let http = Arc::clone(&http);
-            async move { Ok(http.handle_data_request(call, access, request).await.map(Body::new)) }
-                .boxed()
-                .left_future()
         } else {
             router.call(request).right_future()
         };
