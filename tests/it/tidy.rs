@@ -5,7 +5,7 @@
 //! holds the same by compiling half of the crate; each sees what the other cannot. Every rule has
 //! its own test that it catches a fabricated violation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -290,6 +290,53 @@ fn layer_violations(sources: &[Source], crates: &BTreeSet<String>) -> Vec<String
     found
 }
 
+/// The files of a folder that each of its files names. A name that a `mod.rs` exports counts for the file that defines it.
+fn imports<'a>(sources: &'a [Source], folder: &str) -> BTreeMap<&'a Path, BTreeSet<&'a Path>> {
+    let mut exports = BTreeMap::new();
+    for source in sources.iter().filter(|it| it.path.ends_with("mod.rs")) {
+        for mut path in paths(&tokens(&source.text)) {
+            path.retain(|part| part != "self");
+            let name = [&source.module(), &path[path.len() - 1..]].concat();
+            exports.insert(name, [source.module(), path].concat());
+        }
+    }
+    let is_wanted =
+        |it: &&Source| it.path.starts_with(folder) && !it.path.ends_with("mod.rs") && !it.for_tests;
+    let files: Vec<_> = sources.iter().filter(is_wanted).map(|it| (it.module(), it)).collect();
+    let mut imports = BTreeMap::<_, BTreeSet<_>>::new();
+    for (module, source) in &files {
+        for name in names(module, source.production(), &BTreeSet::new()) {
+            let Name::Inside(path) = &name else { continue };
+            let path = exports.iter().find(|it| path.starts_with(it.0)).map_or(path, |it| it.1);
+            // The name of a folder stands for all its files.
+            let named = files.iter().filter(|(other, _)| {
+                other != module && (path.starts_with(other) || other.starts_with(path))
+            });
+            imports.entry(&*source.path).or_default().extend(named.map(|it| &*it.1.path));
+        }
+    }
+    imports
+}
+
+/// The imports that are left when all files that import nothing, or that nothing imports, are taken away.
+fn import_cycles(sources: &[Source], folder: &str) -> Vec<String> {
+    let mut left = imports(sources, folder);
+    assert!(!left.is_empty(), "{folder} has no files");
+    loop {
+        let before = left.clone();
+        left.retain(|file, named| {
+            named.retain(|it| before.contains_key(it));
+            !named.is_empty() && before.values().any(|it| it.contains(file))
+        });
+        if left == before {
+            return left
+                .iter()
+                .map(|(file, named)| format!("{} names {named:?}", file.display()))
+                .collect();
+        }
+    }
+}
+
 fn entry_violations(sources: &[Source]) -> Vec<String> {
     let merges = |source: &&Source| {
         let tokens = tokens(source.production());
@@ -450,6 +497,32 @@ fn manifest_crates() -> BTreeSet<String> {
 fn every_layer_names_only_what_it_may() {
     let found = layer_violations(&sources(), &manifest_crates());
     assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn settings_and_client_protocols_have_no_import_cycles() {
+    let (sources, folders) = (sources(), ["adapters/config", "adapters/http/api", "adapters/resp"]);
+    let found = folders.map(|folder| import_cycles(&sources, folder)).concat();
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn an_import_cycle_is_caught() {
+    for (text, files) in [
+        ("use std::fmt;", 0),
+        ("#[cfg(test)]\nmod tests { use crate::x::a::A; }", 0),
+        ("use crate::x::a::A;", 3),
+        ("use super::super::b;", 2),
+        ("fn f() { crate::x::A::new() }", 3),
+    ] {
+        let sources = [
+            Source::new("x/mod.rs", "pub use a::A;"),
+            Source::new("x/a.rs", "use super::b::B;"),
+            Source::new("x/b.rs", "use super::y;"),
+            Source::new("x/y/c.rs", text),
+        ];
+        assert_eq!(import_cycles(&sources, "x").len(), files, "{text}");
+    }
 }
 
 #[test]

@@ -5,31 +5,10 @@
 
 use std::fmt;
 
-use figment::value::Value;
 use serde_json::Value as Json;
 
+use super::config::KEYS;
 use super::effective::Settings;
-use super::keys::KeySpec;
-use super::value_parsers;
-
-/// The keys that take effect when the configuration is reloaded. Timeouts that are not listed belong to the HTTP
-/// server, which is set up only once.
-const LIVE: [&str; 14] = [
-    "log_level",
-    "read_quorum",
-    "write_quorum",
-    "request_timeout",
-    "max_value_bytes",
-    "redis_max_value_bytes",
-    "max_body_bytes",
-    "max_memory",
-    "eviction",
-    "max_in_flight",
-    "max_pending_bytes",
-    "max_reply_memory",
-    "max_connections",
-    "body_read_timeout",
-];
 
 /// The differences between a new configuration and the one that a node runs with.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -51,19 +30,12 @@ pub struct Change {
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {} -> {}", self.key, Shown(&self.from), Shown(&self.to))
-    }
-}
-
-struct Shown<'a>(&'a Json);
-
-impl fmt::Display for Shown<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Json::Null => f.write_str("none"),
-            Json::String(text) => f.write_str(text),
-            other => write!(f, "{other}"),
-        }
+        let [from, to] = [&self.from, &self.to].map(|value| match value {
+            Json::Null => "none".to_owned(),
+            Json::String(text) => text.clone(),
+            other => other.to_string(),
+        });
+        write!(f, "{}: {from} -> {to}", self.key)
     }
 }
 
@@ -81,23 +53,16 @@ impl Settings {
             ));
         }
         let mut changes = Changes::default();
-        for ((key, was), (_, is)) in self.keys.iter().zip(&new.keys) {
-            if canonical(key, &was.value) == canonical(key, &is.value) {
+        for ((key, was), is) in self.all().zip(&new.keys) {
+            if key.canonical(&was.value) == key.canonical(&is.value) {
                 continue;
             }
-            if is_live(key) {
-                let (from, to) = (was.value.clone(), is.value.clone());
+            if key.is_live {
+                let (from, to) = (was.shown(key), is.shown(key));
                 changes.live.push(Change { key: key.name, from, to });
             } else {
                 changes.need_restart.push(key.name);
             }
-        }
-        // Hooks are set up only once.
-        if self.policy != new.policy {
-            changes.need_restart.push("policy");
-        }
-        if self.webhooks != new.webhooks {
-            changes.need_restart.push("webhooks");
         }
         Ok(changes)
     }
@@ -105,36 +70,17 @@ impl Settings {
     /// Takes over the changes that take effect at once. All other settings stay as they were at the start.
     pub fn take_live(&mut self, new: &Self) {
         self.file.clone_from(&new.file);
-        for ((key, was), (_, is)) in self.keys.iter_mut().zip(&new.keys) {
-            if is_live(key) {
+        for ((key, was), is) in KEYS.iter().zip(&mut self.keys).zip(&new.keys) {
+            if key.is_live {
                 was.clone_from(is);
             }
         }
     }
 }
 
-fn is_live(key: &KeySpec) -> bool {
-    LIVE.contains(&key.name)
-}
-
-/// The value in a form in which equal values compare equal: `1GiB` is `1024MiB`.
-fn canonical(key: &KeySpec, value: &Json) -> Json {
-    let text = || value.as_str().map(|text| Value::from(text.to_owned()));
-    let number = match key.placeholder {
-        "SIZE" => text().and_then(|text| value_parsers::size(&text).ok()).map(u128::from),
-        "DURATION" => {
-            text().and_then(|text| value_parsers::duration(&text).ok()).map(|d| d.as_millis())
-        }
-        _ => None,
-    };
-    let number = number.and_then(|number| u64::try_from(number).ok()).map(Json::from);
-    number.unwrap_or_else(|| value.clone())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::config::keys::KEYS;
     use crate::adapters::config::{ConfigInputs, Flags};
 
     fn settings(args: &[&str]) -> Settings {
@@ -157,7 +103,7 @@ mod tests {
             "max_reply_memory: 536870912 -> 268435456",
         ];
         assert_eq!(live, expected);
-        assert_eq!(changes.need_restart, ["grpc_port", "fsync"]);
+        assert_eq!(changes.need_restart, ["fsync", "grpc_port"]);
     }
 
     #[test]
@@ -220,9 +166,9 @@ mod tests {
         let reference = include_str!("../../../docs/configuration.md");
         let start = reference.find("## Changing settings").unwrap();
         let table = reference[start..].split("\n## ").next().unwrap();
-        for key in &KEYS {
+        for key in &*KEYS {
             let row = format!("| `{}` |", key.name);
-            assert_eq!(table.contains(&row), is_live(key), "{}", key.name);
+            assert_eq!(table.contains(&row), key.is_live, "{}", key.name);
         }
     }
 }

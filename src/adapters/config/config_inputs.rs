@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::errors::ConfigError;
+use super::config::Config;
+use super::effective::Settings;
 use super::flags::Flags;
-use super::security::Purpose;
-use super::{Config, Settings, empty_values, layers};
+use super::layers::{self, ConfigError};
+use super::rules::Purpose;
+use super::setting::KeySpec;
 
 /// The file that is read if it exists and no other file is given.
 const DEFAULT_FILE: &str = "./lally.yml";
@@ -23,9 +25,13 @@ pub struct ConfigInputs {
 impl ConfigInputs {
     /// Takes the flags, and the names and values of the environment variables.
     pub fn new(flags: Flags, environment: impl IntoIterator<Item = (String, String)>) -> Self {
-        let environment = environment.into_iter();
+        // Some orchestrators cannot leave out an empty variable.
+        let counts = |(name, text): &(String, String)| {
+            !text.is_empty()
+                || KeySpec::flags().any(|key| key.restricts_access && key.variable() == *name)
+        };
         // If a variable is set twice, the later one counts, as in a shell.
-        let environment = environment.filter(|(name, text)| empty_values::counts(name, text));
+        let environment = environment.into_iter().filter(counts);
         Self { flags, environment: environment.collect(), default_file: DEFAULT_FILE.into() }
     }
 
@@ -44,7 +50,7 @@ impl ConfigInputs {
     /// # Errors
     /// All mistakes in it.
     pub fn load(&self) -> Result<(Config, Settings), ConfigError> {
-        layers::merge(self, Purpose::Run)
+        layers::merge(&self.flags.0, &self.environment, &self.default_file, Purpose::Run)
     }
 
     /// Reads the configuration of a node for a command that needs to know something about the node. So it does not
@@ -53,7 +59,7 @@ impl ConfigInputs {
     /// # Errors
     /// All other mistakes in it.
     pub fn load_for_command(&self) -> Result<Config, ConfigError> {
-        layers::merge(self, Purpose::Ask).map(|(config, _)| config)
+        Ok(layers::merge(&self.flags.0, &self.environment, &self.default_file, Purpose::Ask)?.0)
     }
 }
 

@@ -1,20 +1,19 @@
 //! `Settings`: the value of each key, and where it was set.
 //!
-//! A node uses [`Config`]. `Settings` is for showing a configuration and for comparing two of them. It has the values
+//! A node uses [`Config`](super::Config). `Settings` is for showing a configuration and for comparing two of them. It has the values
 //! as they were written. Secrets are in files, so only paths appear here. The path of a webhook's URL can be a secret
 //! too, so the URL is shown only up to its host.
 
-use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::path::PathBuf;
 
 use axum::http::Uri;
 use figment::value::Value;
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Value as Json, json};
 
-use super::keys::{CONFIG, KEYS, KeySpec, Kind};
-use super::section::{SECTIONS, SectionSpec};
-use super::{Config, PolicyRuleConfig, RedisPort, WebhookConfig, value_parsers};
+use super::config::KEYS;
+use super::forms::RedisPort;
+use super::setting::{KeySpec, Kind};
+use super::value_parsers::list_of;
 
 /// Where the value of a key comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +28,16 @@ pub(super) enum SettingSource {
 }
 
 impl SettingSource {
+    /// Says in an error message where this key was set.
+    pub(super) fn place(&self, key: &str) -> String {
+        match self {
+            Self::Default => format!("the default of {key}"),
+            Self::File(path) => format!("configuration file {path}, key {key}"),
+            Self::Environment(name) => format!("environment variable {name} (key {key})"),
+            Self::CommandLine(flag) => format!("flag {flag} (key {key})"),
+        }
+    }
+
     fn kind(&self) -> &'static str {
         match self {
             Self::Default => "default",
@@ -46,29 +55,11 @@ impl SettingSource {
     }
 }
 
-/// The value of a key, and where it comes from.
+/// The valid value of a key, and where it comes from.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Setting {
-    /// `null` if the key has no value.
-    pub(super) value: Json,
+pub(super) struct Effective {
+    pub(super) value: Value,
     pub(super) source: SettingSource,
-}
-
-impl Setting {
-    /// For a key. The value must be valid.
-    pub(super) fn new(key: &KeySpec, value: &Value, source: SettingSource) -> Self {
-        let list = (key.kind == Kind::List).then(|| value_parsers::list(value).ok()).flatten();
-        let value = match list {
-            Some(items) => items.into(),
-            None => serde_json::to_value(value).unwrap_or_default(),
-        };
-        Self { value, source }
-    }
-
-    /// For a section. The value must be valid.
-    pub(super) fn of_section(value: &Value, source: SettingSource) -> Self {
-        Self { value: without_secrets(serde_json::to_value(value).unwrap_or_default()), source }
-    }
 }
 
 /// How settings are shown.
@@ -85,37 +76,13 @@ pub struct ShowForm {
 pub struct Settings {
     /// The file that was read, if any.
     pub(super) file: Option<PathBuf>,
-    /// In the order of the help.
-    pub(super) keys: Vec<(&'static KeySpec, Setting)>,
-    sections: Vec<(&'static SectionSpec, Setting)>,
-    /// The parsed sections, for comparing them.
-    pub(super) policy: Vec<PolicyRuleConfig>,
-    pub(super) webhooks: Vec<WebhookConfig>,
+    /// In the order of [`KEYS`].
+    pub(super) keys: Vec<Effective>,
 }
 
 impl Settings {
-    /// The settings that resulted in this configuration.
-    pub(super) fn new(config: &Config, mut found: BTreeMap<&'static str, Setting>) -> Self {
-        let keys = KEYS.iter().filter(|key| key.name != CONFIG).map(|key| {
-            let found = found.remove(key.name);
-            let derived =
-                || Setting { value: derived(config, key), source: SettingSource::Default };
-            (key, found.unwrap_or_else(derived))
-        });
-        let keys = keys.collect();
-        let sections = SECTIONS.iter().map(|section| {
-            let none = || Setting { value: Json::Null, source: SettingSource::Default };
-            (section, found.remove(section.name).unwrap_or_else(none))
-        });
-        let (file, sections) = (config.config_file.clone(), sections.collect());
-        let (policy, webhooks) = (config.policy.clone(), config.webhooks.clone());
-        Self { file, keys, sections, policy, webhooks }
-    }
-
-    /// Keys and sections, by name.
-    fn all(&self) -> impl Iterator<Item = (&'static str, &Setting)> {
-        let sections = self.sections.iter().map(|(section, setting)| (section.name, setting));
-        self.keys.iter().map(|(key, setting)| (key.name, setting)).chain(sections)
+    pub(super) fn all(&self) -> impl Iterator<Item = (&'static KeySpec, &Effective)> {
+        KEYS.iter().zip(&self.keys)
     }
 
     /// The message for a valid configuration.
@@ -136,36 +103,43 @@ impl Settings {
     /// The settings as YAML, which is a valid configuration file, or as JSON.
     pub fn shown(&self, form: ShowForm) -> String {
         if form.json {
-            let all = self.all().map(|(name, setting)| (name.to_owned(), setting.json(form)));
-            let object = Json::Object(all.collect::<Map<_, _>>());
+            let all = self.all().map(|(key, it)| (key.name.to_owned(), it.json(key, form)));
+            let object = Json::Object(all.collect());
             return format!("{object:#}\n");
         }
-        let lines: String = self.all().map(|(name, setting)| setting.line(name, form)).collect();
+        let lines: String = self.all().map(|(key, it)| it.line(key, form)).collect();
         let file = self.file.as_ref().map(|path| one_line(&path.display().to_string()));
         let file = file.map_or("none".to_owned(), |path| path);
         format!("# configuration file: {file}\n{lines}")
     }
 }
 
-impl Setting {
-    fn json(&self, form: ShowForm) -> Json {
-        if form.with_sources {
-            let Self { value, source } = self;
-            json!({"value": value, "source": source.kind(), "name": source.name()})
-        } else {
-            self.value.clone()
+impl Effective {
+    /// The value as users see it. `null` if there is none.
+    pub(super) fn shown(&self, key: &KeySpec) -> Json {
+        let json = serde_json::to_value(&self.value).unwrap_or_default();
+        match key.kind {
+            Kind::List => list_of(&self.value, |item| Ok(item.to_owned())).ok().into(),
+            Kind::Section => without_secrets(json),
+            _ if key.name == "redis_port" && json.is_null() => RedisPort::DEFAULT.into(),
+            _ => json,
         }
     }
 
-    fn line(&self, name: &str, form: ShowForm) -> String {
-        let mut line = format!("{name}: {}", yaml(&self.value));
-        if form.with_sources {
-            let name = self.source.name().map(|name| format!(" {}", one_line(name)));
-            // Writing to a String does not fail.
-            write!(line, "  # {}{}", self.source.kind(), name.unwrap_or_default())
-                .unwrap_or_default();
+    fn json(&self, key: &KeySpec, form: ShowForm) -> Json {
+        if !form.with_sources {
+            return self.shown(key);
         }
-        line + "\n"
+        json!({"value": self.shown(key), "source": self.source.kind(), "name": self.source.name()})
+    }
+
+    fn line(&self, key: &KeySpec, form: ShowForm) -> String {
+        let line = format!("{}: {}", key.name, yaml(&self.shown(key)));
+        if !form.with_sources {
+            return line + "\n";
+        }
+        let name = self.source.name().map(|name| format!(" {}", one_line(name)));
+        format!("{line}  # {}{}\n", self.source.kind(), name.unwrap_or_default())
     }
 }
 
@@ -184,22 +158,6 @@ fn without_secrets(mut value: Json) -> Json {
         };
     }
     value
-}
-
-/// The value of a key that is not set and has no fixed default.
-fn derived(config: &Config, key: &KeySpec) -> Json {
-    match key.name {
-        "max_body_bytes" => config.max_body_bytes.into(),
-        "max_reply_memory" => config.limits.max_reply_memory.into(),
-        "max_memory" => config.max_memory.into(),
-        "worker_threads" => config.worker_threads.get().into(),
-        "redis_port" => match config.redis_port {
-            RedisPort::Default => RedisPort::DEFAULT.into(),
-            RedisPort::Number(port) => port.into(),
-            RedisPort::Off => "off".into(),
-        },
-        _ => Json::Null,
-    }
 }
 
 fn yaml(value: &Json) -> String {
@@ -237,7 +195,7 @@ mod tests {
             &[("LALLY_MAX_MEMORY", "1GiB"), ("RUST_LOG", "warn")],
         )
         .shown(SOURCES);
-        for key in KEYS.iter().filter(|key| key.name != CONFIG) {
+        for key in &*KEYS {
             assert!(shown.contains(&format!("\n{}: ", key.name)), "{}: {shown}", key.name);
         }
         for line in [
@@ -263,8 +221,8 @@ mod tests {
             let file = dir.path().join(number.to_string());
             std::fs::write(&file, first.shown(form)).unwrap();
             let again = settings(&["--config", file.to_str().unwrap()], &[]);
-            for ((key, one), (_, two)) in first.keys.iter().zip(&again.keys) {
-                assert_eq!(one.value, two.value, "{}", key.name);
+            for ((key, one), (_, two)) in first.all().zip(again.all()) {
+                assert_eq!(one.shown(key), two.shown(key), "{}", key.name);
             }
         }
     }

@@ -1,23 +1,29 @@
 //! Reads the configuration file: YAML of limited size.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
 
-use super::empty_values;
+use serde::Deserializer;
+use serde::de::{IgnoredAny, MapAccess, Visitor};
+
+use super::setting::KeySpec;
 
 /// No configuration is longer, but a device or a log given by mistake is.
 const MAX_FILE_BYTES: u64 = 1_024 * 1_024;
 
-/// The contents of the file, and the keys in it that are empty but must not be. An error is the end of a sentence
-/// that begins with the path.
-pub(super) fn mapping(path: &Path) -> Result<(serde_yaml::Mapping, Vec<&'static str>), String> {
+/// The contents of the file. An error is the end of a sentence that begins with the path.
+pub(super) fn mapping(path: &Path) -> Result<serde_yaml::Mapping, String> {
     let text = read_text(path)?;
     let yaml: serde_yaml::Value =
         serde_yaml::from_str(&text).map_err(|error| not_yaml(&text, &error))?;
     match yaml {
-        serde_yaml::Value::Null => Ok((serde_yaml::Mapping::new(), Vec::new())),
-        serde_yaml::Value::Mapping(mapping) => Ok((mapping, empty_values::blank_in(&text))),
+        serde_yaml::Value::Null => Ok(serde_yaml::Mapping::new()),
+        serde_yaml::Value::Mapping(mut mapping) => {
+            mapping.extend(blank_in(&text).into_iter().map(|key| (key.into(), "".into())));
+            Ok(mapping)
+        }
         _ => Err("is not a mapping; expected lines of KEY: VALUE".to_owned()),
     }
 }
@@ -51,4 +57,74 @@ fn read_text(path: &Path) -> Result<String, String> {
     let text = String::from_utf8(bytes).map_err(|_| "is not UTF-8 text".to_owned())?;
     // Some editors write a byte-order mark at the beginning.
     Ok(text.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(text))
+}
+
+/// The keys that restrict access and are empty. This needs its own pass, because parsing turns an empty value into `null`.
+fn blank_in(yaml: &str) -> Vec<String> {
+    // Other mistakes are reported when the file is parsed as a whole.
+    serde_yaml::Deserializer::from_str(yaml).deserialize_map(BlankKeys).unwrap_or_default()
+}
+
+struct BlankKeys;
+
+impl<'de> Visitor<'de> for BlankKeys {
+    type Value = Vec<String>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a mapping")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Vec<String>, A::Error> {
+        let mut blank = Vec::new();
+        while let Some(name) = map.next_key::<String>()? {
+            if !KeySpec::find(&name).is_some_and(|key| key.restricts_access) {
+                map.next_value::<IgnoredAny>()?;
+            } else if map.next_value::<String>()?.trim().is_empty() {
+                blank.push(name);
+            }
+        }
+        Ok(blank)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_told_from_what_says_that_there_is_to_be_nothing() {
+        for (yaml, expected) in [
+            ("tokens:", &["tokens"][..]),
+            ("tokens: # none yet", &["tokens"]),
+            (
+                "http_port: 1\npeer_tls_ca:\nhttp_tls_key: ''\nseed_node:\n",
+                &["peer_tls_ca", "http_tls_key"],
+            ),
+            ("{tokens: , http_port: 1}", &["tokens"]),
+            ("tokens: '  '", &["tokens"]),
+            ("tokens: null", &[]),
+            ("tokens: ~", &[]),
+            ("tokens: None", &[]),
+            ("tokens: a", &[]),
+            ("metrics_need_token: false", &[]),
+            ("policy:\n  - tokens:\n", &[]),
+            ("# tokens:\n", &[]),
+            ("", &[]),
+            ("tokens: [", &[]),
+        ] {
+            assert_eq!(blank_in(yaml), expected, "{yaml}");
+        }
+    }
+
+    #[test]
+    fn every_key_that_closes_a_node_is_one() {
+        for key in KeySpec::flags() {
+            assert_eq!(
+                key.restricts_access,
+                key.name.contains("_tls_") || key.name.contains("token"),
+                "{}",
+                key.name
+            );
+        }
+    }
 }

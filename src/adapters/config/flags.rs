@@ -1,22 +1,22 @@
-//! `Flags`: the settings that are given on a command line. The flags are generated from the table of keys.
+//! `Flags`: the settings that are given on a command line. The flags are generated from the list of settings.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
-use super::keys::{KEYS, KeySpec, Kind};
+use super::setting::{KeySpec, Kind};
 
 /// The settings that were given as flags: to a node, or to a command that reads the configuration of a node.
 #[derive(Debug, Default)]
-pub struct Flags(pub(super) Vec<(&'static KeySpec, String)>);
+pub struct Flags(pub(super) Vec<(&'static str, String)>);
 
 impl Flags {
     /// The flags of all settings.
     pub fn all() -> impl Iterator<Item = Arg> {
-        KEYS.iter().map(|key| arg(key).help_heading(heading(key)))
+        KeySpec::flags().map(|key| arg(key).help_heading(key.heading))
     }
 
     /// The flags of these settings, for a command that needs no others.
     pub fn only(names: &'static [&str]) -> impl Iterator<Item = Arg> {
-        names.iter().filter_map(|name| KeySpec::find(name)).map(arg)
+        names.iter().filter_map(|name| KeySpec::flags().find(|key| key.name == *name)).map(arg)
     }
 }
 
@@ -36,7 +36,7 @@ impl FromArgMatches for Flags {
         if let Some((_, matches)) = matches.subcommand() {
             return Self::from_arg_matches(matches);
         }
-        Ok(Self(KEYS.iter().filter_map(|key| Some((key, text(matches, key)?))).collect()))
+        Ok(Self(KeySpec::flags().filter_map(|key| Some((key.name, text(matches, key)?))).collect()))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
@@ -52,54 +52,17 @@ fn text(matches: &ArgMatches, key: &KeySpec) -> Option<String> {
     Some(values.map(String::as_str).collect::<Vec<_>>().join(","))
 }
 
-/// The heading under which the help lists a key.
-fn heading(key: &KeySpec) -> &'static str {
-    match key.name {
-        "http_port"
-        | "grpc_port"
-        | "redis_port"
-        | "redis_cluster_port"
-        | "redis_socket"
-        | "redis_advertise_addr"
-        | "bind"
-        | "advertise_addr"
-        | "seed_node"
-        | "cluster_name" => "Addresses and cluster",
-        "data_dir" | "fsync" | "backup_dir" | "backup_interval" | "backup_keep" | "fresh"
-        | "replay_log" | "recover_from_peers" => "Data and log",
-        "copies" | "zone" | "replace_after" | "transfer_rate" => "Partitions",
-        "read_quorum" | "write_quorum" | "request_timeout" | "redis_reads" => "Requests",
-        "failover_timeout"
-        | "max_clock_drift"
-        | "anti_entropy_interval"
-        | "tombstone_grace"
-        | "min_absence"
-        | "max_absence" => "Between nodes",
-        "tokens" | "metrics_need_token" | "allowed_origins" | "console" | "insecure" => "Security",
-        name if name.contains("_tls_") => "Security",
-        name if name == "eviction" || name.starts_with("max_") || name.ends_with("_timeout") => {
-            "Limits"
-        }
-        "shutdown_delay" => "Limits",
-        name if name.starts_with("log_") => "Logging",
-        _ => "Other settings",
-    }
-}
-
-fn arg(key: &KeySpec) -> Arg {
+fn arg(key: &'static KeySpec) -> Arg {
     let default = key.default.map(|text| format!(" [default: {text}]")).unwrap_or_default();
-    let arg = Arg::new(key.name).long(key.flag).value_name(key.placeholder).help(format!(
-        "{}{default} [env: {}]",
-        key.help,
-        key.variable()
-    ));
+    let help = format!("{}{default} [env: {}]", key.help.trim().replace('`', ""), key.variable());
+    let arg = Arg::new(key.name).long(key.flag.as_str()).value_name(key.placeholder).help(help);
     // Flags can be written with hyphens or underscores.
     let arg = if key.name.contains('_') { arg.alias(key.name) } else { arg };
     match key.kind {
         // `--fresh` alone, or `--fresh=false` to override the file.
         Kind::Switch => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
         Kind::List => arg.action(ArgAction::Append),
-        Kind::Number | Kind::Text => arg,
+        _ => arg,
     }
 }
 
@@ -119,7 +82,7 @@ mod tests {
     }
 
     fn given(args: &[&str]) -> Vec<(&'static str, String)> {
-        Flags::parse(args).0.into_iter().map(|(key, text)| (key.name, text)).collect()
+        Flags::parse(args).0
     }
 
     #[test]
@@ -150,7 +113,7 @@ mod tests {
     #[test]
     fn the_help_shows_every_flag_its_default_and_its_variable() {
         let help = command().render_help().to_string();
-        for key in &KEYS {
+        for key in KeySpec::flags() {
             assert!(help.contains(&format!("--{}", key.flag)), "{}", key.name);
             assert!(help.contains(&key.variable()), "{}", key.name);
         }

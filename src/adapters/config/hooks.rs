@@ -1,192 +1,141 @@
-//! The sections `policy` and `webhooks` of the configuration file.
+//! The sections `policy` and `webhooks`. They exist only in the file, because mappings suit neither a flag nor a variable.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use axum::http::Uri;
-use figment::value::Value;
+use bytesize::{GIB, KIB};
+use figment::value::{Dict, Value};
 
 use crate::domain::MAX_VALUE_BYTES;
 use crate::ports::OpKind;
 
-use super::section::{Section, texts};
-use super::value_parsers;
-use super::value_parsers::ValueError;
+use super::setting::{KeySpec, Kind, Setting, count, duration, settings, size, switch};
+use super::value_parsers::{self, ValueError, items, list_of, quoted, shown};
 
-const KIB: u64 = 1_024;
-const GIB: u64 = KIB * KIB * KIB;
-
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-const DEFAULT_GIVE_UP_AFTER: Duration = Duration::from_secs(24 * 3_600);
-const DEFAULT_QUEUE_BYTES: u64 = 64 * KIB * KIB;
-const DEFAULT_QUEUE_CHANGES: usize = 100_000;
-const DEFAULT_PARALLEL: usize = 4;
+/// The expected forms of the sections.
+pub(super) const POLICY: &str =
+    "a list of rules as in docs/hooks.md: - {refuse: [add, remove], keys: [\"frozen:*\"]}";
+pub(super) const WEBHOOKS: &str = "a list of webhooks as in docs/hooks.md: - {name: search, url: \"http://HOST/PATH\", secret_file: PATH}";
 
 /// Each webhook has its own thread.
 const MAX_WEBHOOKS: usize = 16;
 
-const RULE_KEYS: [&str; 5] = ["refuse", "keys", "except_keys", "value_over", "reason"];
+const CHANGES: [OpKind; 4] = [OpKind::Add, OpKind::Remove, OpKind::Expire, OpKind::Increment];
 
-const WEBHOOK_KEYS: [&str; 14] = [
-    "name",
-    "url",
-    "secret_file",
-    "ca_file",
-    "keys",
-    "except_keys",
-    "kinds",
-    "values",
-    "timeout",
-    "parallel",
-    "give_up_after",
-    "max_queue_bytes",
-    "max_queue_changes",
-    "outbox",
-];
-
-/// One rule of the section `policy`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PolicyRuleConfig {
-    /// The operations that it refuses, at least one.
-    pub refuse: Vec<OpKind>,
-    /// Patterns of the keys that it applies to. Empty means all keys.
-    pub keys: Vec<String>,
-    /// Patterns of keys that are excluded.
-    pub except_keys: Vec<String>,
-    /// Applies only to values longer than this, in bytes.
-    pub value_over: Option<usize>,
-    /// The message for the client.
-    pub reason: Option<String>,
+settings! {
+    /// One rule of the section `policy`.
+    struct PolicyRuleConfig, RULE_KEYS {
+        /// The operations that it refuses, at least one.
+        refuse: Vec<OpKind> = field(|it| kinds(it, &OpKind::ALL));
+        /// Patterns of the keys that it applies to. Empty means all keys.
+        keys: Vec<String> = field(texts).or_default();
+        /// Patterns of keys that are excluded.
+        except_keys: Vec<String> = field(texts).or_default();
+        /// Applies only to values longer than this, in bytes.
+        value_over: Option<usize> = size(0, MAX_VALUE_BYTES as u64).optional();
+        /// The message for the client.
+        reason: Option<String> = field(|it| value_parsers::text(it).map(str::to_owned)).optional();
+    }
 }
 
-/// One webhook of the section `webhooks`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WebhookConfig {
-    /// Unique among the webhooks. 1 to 64 characters of `[A-Za-z0-9._-]`, not only dots.
-    pub name: String,
-    /// `http` or `https`, with a host and without a user.
-    pub url: Uri,
-    /// The file with the secret that signs requests.
-    pub secret_file: PathBuf,
-    /// The CA certificates to trust instead of those of the system.
-    pub ca_file: Option<PathBuf>,
-    /// Patterns of the keys that it applies to. Empty means all keys.
-    pub keys: Vec<String>,
-    /// Patterns of keys that are excluded.
-    pub except_keys: Vec<String>,
-    /// The operations that it applies to.
-    pub kinds: Vec<OpKind>,
-    /// Whether values are sent.
-    pub values: bool,
-    /// The timeout of one attempt.
-    pub timeout: Duration,
-    /// The number of requests at a time.
-    pub parallel: usize,
-    /// How long the delivery of a change is retried.
-    pub give_up_after: Duration,
-    /// The size limit of the queue, in bytes.
-    pub max_queue_bytes: u64,
-    /// The size limit of the queue, in changes.
-    pub max_queue_changes: usize,
-    /// Whether the queue is on disk.
-    pub outbox: bool,
+settings! {
+    /// One webhook of the section `webhooks`.
+    struct WebhookConfig, WEBHOOK_KEYS {
+        /// Unique among the webhooks. 1 to 64 characters of `[A-Za-z0-9._-]`, not only dots.
+        name: String = field(name);
+        /// `http` or `https`, with a host and without a user.
+        url: Uri = field(url);
+        /// The file with the secret that signs requests.
+        secret_file: PathBuf = field(value_parsers::path);
+        /// The CA certificates to trust instead of those of the system.
+        ca_file: Option<PathBuf> = field(value_parsers::path).optional();
+        /// Patterns of the keys that it applies to. Empty means all keys.
+        keys: Vec<String> = field(texts).or_default();
+        /// Patterns of keys that are excluded.
+        except_keys: Vec<String> = field(texts).or_default();
+        /// The operations that it applies to.
+        kinds: Vec<OpKind> = field(|it| kinds(it, &CHANGES)).or("add,remove,expire,increment");
+        /// Whether values are sent.
+        values: bool = switch().or("false");
+        /// The timeout of one attempt.
+        timeout: Duration = duration("100ms", "60s").or("5s");
+        /// The number of requests at a time.
+        parallel: usize = count(1, 64).or("4");
+        /// How long the delivery of a change is retried.
+        give_up_after: Duration = duration("1s", "720h").or("24h");
+        /// The size limit of the queue, in bytes.
+        max_queue_bytes: u64 = size(64 * KIB, 16 * GIB).or("64MiB");
+        /// The size limit of the queue, in changes.
+        max_queue_changes: usize = count(1, 1_000_000).or("100000");
+        /// Whether the queue is on disk.
+        outbox: bool = switch().or("false");
+    }
 }
 
-/// Parses the section `policy`.
 pub(super) fn policy(value: &Value) -> Result<Vec<PolicyRuleConfig>, ValueError> {
-    let rules = Section::all(value, "rule", &RULE_KEYS)?;
-    rules.iter().map(rule).collect()
-}
-
-fn rule(section: &Section<'_>) -> Result<PolicyRuleConfig, ValueError> {
-    let refuse = section.required("refuse", |v| kinds(v, &OpKind::ALL))?;
-    let limit =
-        |v: &Value| value_parsers::in_range(value_parsers::size(v)?, 0, MAX_VALUE_BYTES as u64, v);
-    let value_over = section.optional("value_over", limit)?;
-    if value_over.is_some() && refuse != [OpKind::Add] {
-        return Err(section.wrong("value_over", "only add has a value; set refuse: add"));
-    }
-    Ok(PolicyRuleConfig {
-        refuse,
-        keys: section.optional("keys", texts)?.unwrap_or_default(),
-        except_keys: section.optional("except_keys", texts)?.unwrap_or_default(),
-        value_over: value_over.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX)),
-        reason: section.optional("reason", |v| value_parsers::text(v).map(str::to_owned))?,
+    section(value, "rule", &RULE_KEYS, |rule: &PolicyRuleConfig, _| {
+        (rule.value_over.is_some() && rule.refuse != [OpKind::Add])
+            .then(|| "value_over: only add has a value; set refuse: add".to_owned())
     })
 }
 
-/// Parses the section `webhooks`.
 pub(super) fn webhooks(value: &Value) -> Result<Vec<WebhookConfig>, ValueError> {
-    let sections = Section::all(value, "webhook", &WEBHOOK_KEYS)?;
-    if sections.len() > MAX_WEBHOOKS {
-        return Err(format!(
-            "{} webhooks are more than the maximum of {MAX_WEBHOOKS}",
-            sections.len()
-        ));
+    let count = items(value).len();
+    if count > MAX_WEBHOOKS {
+        return Err(format!("{count} webhooks are more than the maximum of {MAX_WEBHOOKS}"));
     }
-    let mut webhooks: Vec<WebhookConfig> = Vec::with_capacity(sections.len());
-    for section in &sections {
-        let webhook = webhook(section)?;
-        if webhooks.iter().any(|other| other.name == webhook.name) {
-            let wrong =
-                format!("{} is the name of another webhook", value_parsers::quoted(&webhook.name));
-            return Err(section.wrong("name", &wrong));
+    section(value, "webhook", &WEBHOOK_KEYS, |webhook: &WebhookConfig, others| {
+        if webhook.ca_file.is_some() && webhook.url.scheme_str() != Some("https") {
+            return Some("ca_file: the url is not https".to_owned());
         }
-        webhooks.push(webhook);
-    }
-    Ok(webhooks)
+        let other = others.iter().find(|other| other.name == webhook.name)?;
+        Some(format!("name: {} is the name of another webhook", quoted(&other.name)))
+    })
 }
 
-fn webhook(section: &Section<'_>) -> Result<WebhookConfig, ValueError> {
-    let url = section.required("url", url)?;
-    let ca_file = section.optional("ca_file", path)?;
-    if ca_file.is_some() && url.scheme_str() != Some("https") {
-        return Err(section.wrong("ca_file", "the url is not https"));
+/// Reads one mapping or a list of them. `mistake` checks each, given those before it.
+fn section<T: TryFrom<Dict, Error = String>>(
+    value: &Value,
+    what: &str,
+    keys: &[KeySpec],
+    mistake: fn(&T, &[T]) -> Option<String>,
+) -> Result<Vec<T>, ValueError> {
+    let (known, mut all): (Vec<_>, _) = (keys.iter().map(|key| key.name).collect(), Vec::new());
+    for item in items(value) {
+        let called = format!("{what} {}", all.len() + 1);
+        let values = item
+            .as_dict()
+            .ok_or_else(|| format!("{called} is not a mapping but {}", shown(item)))?;
+        if let Some(unknown) = values.keys().find(|key| !known.contains(&key.as_str())) {
+            let (unknown, known) = (quoted(unknown), known.join(", "));
+            return Err(format!("{called} has an unknown key {unknown}; known keys: {known}"));
+        }
+        let read = T::try_from(values.clone()).map_err(|wrong| format!("{called}{wrong}"))?;
+        if let Some(wrong) = mistake(&read, &all) {
+            return Err(format!("{called}, {wrong}"));
+        }
+        all.push(read);
     }
-    let number = |key: &str, max: u64, default: usize| {
-        let read = |v: &Value| value_parsers::in_range(value_parsers::integer(v)?, 1, max, v);
-        let number = section.optional(key, read)?;
-        Ok::<_, ValueError>(number.and_then(|n| usize::try_from(n).ok()).unwrap_or(default))
-    };
-    let bytes = |v: &Value| value_parsers::in_range(value_parsers::size(v)?, 64 * KIB, 16 * GIB, v);
-    let changes = [OpKind::Add, OpKind::Remove, OpKind::Expire, OpKind::Increment];
-    Ok(WebhookConfig {
-        name: section.required("name", name)?,
-        url,
-        secret_file: section.required("secret_file", path)?,
-        ca_file,
-        keys: section.optional("keys", texts)?.unwrap_or_default(),
-        except_keys: section.optional("except_keys", texts)?.unwrap_or_default(),
-        kinds: section.optional("kinds", |v| kinds(v, &changes))?.unwrap_or(changes.to_vec()),
-        values: section.optional("values", value_parsers::switch)?.unwrap_or(false),
-        timeout: section
-            .optional("timeout", |v| duration(v, 100, 60_000))?
-            .unwrap_or(DEFAULT_TIMEOUT),
-        parallel: number("parallel", 64, DEFAULT_PARALLEL)?,
-        give_up_after: section
-            .optional("give_up_after", |v| duration(v, 1_000, 720 * 3_600_000))?
-            .unwrap_or(DEFAULT_GIVE_UP_AFTER),
-        max_queue_bytes: section.optional("max_queue_bytes", bytes)?.unwrap_or(DEFAULT_QUEUE_BYTES),
-        max_queue_changes: number("max_queue_changes", 1_000_000, DEFAULT_QUEUE_CHANGES)?,
-        outbox: section.optional("outbox", value_parsers::switch)?.unwrap_or(false),
-    })
+    Ok(all)
+}
+
+/// A field needs no description, because errors show the form of its whole section.
+fn field<T: std::fmt::Debug + 'static>(read: fn(&Value) -> Result<T, ValueError>) -> Setting<T> {
+    Setting::new(Kind::Text, "", "", read)
+}
+
+/// One text or a list of them. Commas do not separate texts.
+fn texts(value: &Value) -> Result<Vec<String>, ValueError> {
+    items(value).iter().map(|item| value_parsers::text(item).map(str::to_owned)).collect()
 }
 
 fn kinds(value: &Value, known: &[OpKind]) -> Result<Vec<OpKind>, ValueError> {
-    let mut kinds = Vec::new();
-    for name in value_parsers::list(value)? {
-        let Some(kind) = known.iter().find(|kind| kind.as_str() == name) else {
-            let names: Vec<_> = known.iter().map(|kind| kind.as_str()).collect();
-            return Err(format!(
-                "{} is not one of {}",
-                value_parsers::quoted(name),
-                names.join(", ")
-            ));
-        };
-        if !kinds.contains(kind) {
-            kinds.push(*kind);
-        }
-    }
+    let names = known.iter().map(|kind| kind.as_str()).collect::<Vec<_>>().join(", ");
+    let kinds = list_of(value, |name| {
+        let kind = known.iter().find(|kind| kind.as_str() == name);
+        kind.copied().ok_or_else(|| format!("{} is not one of {names}", quoted(name)))
+    })?;
     if kinds.is_empty() { Err("the list is empty".to_owned()) } else { Ok(kinds) }
 }
 
@@ -194,18 +143,9 @@ fn kinds(value: &Value, known: &[OpKind]) -> Result<Vec<OpKind>, ValueError> {
 fn name(value: &Value) -> Result<String, ValueError> {
     let name = value_parsers::cluster_name(value)?;
     if name.chars().all(|c| c == '.') {
-        return Err(format!("{} consists only of dots", value_parsers::quoted(&name)));
+        return Err(format!("{} consists only of dots", quoted(&name)));
     }
     Ok(name)
-}
-
-fn path(value: &Value) -> Result<PathBuf, ValueError> {
-    value_parsers::text(value).map(PathBuf::from)
-}
-
-fn duration(value: &Value, min_ms: u64, max_ms: u64) -> Result<Duration, ValueError> {
-    let (min, max) = (Duration::from_millis(min_ms), Duration::from_millis(max_ms));
-    value_parsers::in_range(value_parsers::duration(value)?, min, max, value)
 }
 
 /// Errors do not quote the URL, because for many services anybody who knows it can call the webhook.

@@ -7,288 +7,182 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use figment::value::{Dict, Map, Value};
-use figment::{Figment, Metadata, Profile, Provider};
+use figment::Figment;
+use figment::providers::Serialized;
+use figment::value::{Dict, Value};
 
-use super::config_inputs::ConfigInputs;
-use super::effective::{Setting, SettingSource, Settings};
-use super::empty_values;
-use super::empty_values::{is_absent, present};
-use super::errors::{ConfigError, Mistake};
-use super::flags::Flags;
-use super::keys::{CONFIG, KEYS, KeySpec, Kind};
-use super::section::{SECTIONS, SectionSpec};
-use super::security::Purpose;
-use super::{Config, file, value_parsers};
+use super::config::{CONFIG, Config, KEYS};
+use super::effective::{Effective, SettingSource, Settings};
+use super::rules::{self, Mistake, Purpose};
+use super::setting::KeySpec;
+use super::{file, value_parsers};
 
 const RUST_LOG: &str = "RUST_LOG";
-const LOG_LEVEL: &str = "log_level";
 
-type Texts = Vec<(&'static KeySpec, String)>;
+/// Everything that is wrong with a configuration, with one text for each mistake. Nothing was changed. Reading it
+/// again helps only after the mistakes are corrected.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}\n\nFor all settings, try '--help'.", .0.join("\nerror: "))]
+pub struct ConfigError(pub Vec<String>);
 
-type Env = BTreeMap<String, String>;
+/// The valid values so far, and the mistakes.
+#[derive(Default)]
+struct Merged {
+    figment: Figment,
+    sources: BTreeMap<&'static str, SettingSource>,
+    mistakes: Vec<Mistake>,
+}
 
 /// Merges all layers. An error lists every mistake in any of them.
 pub(super) fn merge(
-    inputs: &ConfigInputs,
+    flags: &[(&str, String)],
+    env: &BTreeMap<String, String>,
+    default_file: &Path,
     purpose: Purpose,
 ) -> Result<(Config, Settings), ConfigError> {
-    let ConfigInputs { flags: Flags(flags), environment: env, default_file } = inputs;
-    let variables = variables(env);
-    let file = chosen_file(default_file, flags, &variables);
-    let mut mistakes = Vec::new();
-    let mut layers = vec![Layer::texts(Place::Default, defaults())];
-    if let Some(chosen) = &file {
-        layers.push(Layer::file(chosen, &mut mistakes));
+    let (texts, mut merged) = (texts(flags, env), Merged::default());
+    let (files, texts): (Vec<_>, Vec<_>) =
+        texts.into_iter().partition(|(key, ..)| key.name == CONFIG.name);
+    let file = match files.last() {
+        Some((key, path, source)) => Some((PathBuf::from(path), source.place(key.name))),
+        None => default_file.exists().then(|| (default_file.into(), "configuration file".into())),
+    };
+    if let Some((path, named_by)) = &file {
+        merged.add_file(path, named_by);
     }
-    layers.push(Layer::texts(Place::RustLog, rust_log(env)));
-    layers.push(Layer::texts(Place::Environment, variables));
-    layers.push(Layer::texts(Place::Flags, flags.clone()));
+    for (key, text, source) in texts {
+        merged.add(key, key.typed(&text), source);
+    }
 
-    let path = file.map(|chosen| chosen.path);
-    let (mut figment, mut config, mut found) = (Figment::new(), None, BTreeMap::new());
-    for mut layer in layers {
-        layer.refuse_blanks(&mut mistakes);
-        let (merged, read) = cover(&figment, &mut layer, path.as_ref(), &mut mistakes)?;
-        (figment, config) = (merged, Some(read));
-        found.extend(layer.settings());
+    let Merged { figment, mut sources, mut mistakes } = merged;
+    let failed = |error: figment::Error| ConfigError(vec![error.to_string()]);
+    let mut values: Dict = figment.extract().map_err(failed)?;
+    let mut settings = Settings { file: file.map(|(path, _)| path), keys: Vec::new() };
+    // The defaults come last, because some depend on other settings.
+    for key in &*KEYS {
+        let value = values.remove(key.name).unwrap_or_else(|| key.default_value(&values));
+        values.insert(key.name.to_owned(), value.clone());
+        let source = sources.remove(key.name).unwrap_or(SettingSource::Default);
+        settings.keys.push(Effective { value, source });
     }
-    let config = config.ok_or_else(|| vec![Mistake::new("there are no settings at all")])?;
+    let config = figment.join(Serialized::defaults(values)).extract().map_err(failed)?;
+
     // Rules between settings are only checked for keys without a mistake.
-    let is_known =
+    let is_valid =
         |key: &&str| mistakes.iter().all(|m| !m.keys.is_empty() && !m.keys.contains(key));
-    let rules =
-        config.check(&figment, purpose).into_iter().filter(|rule| rule.keys.iter().all(is_known));
-    let rules: Vec<_> = rules.collect();
-    mistakes.extend(rules);
-    if !mistakes.is_empty() {
-        return Err(mistakes.into());
+    let mut broken = rules::check(&config, &settings, purpose);
+    broken.retain(|rule| rule.keys.iter().all(is_valid));
+    mistakes.extend(broken);
+    if mistakes.is_empty() {
+        return Ok((config, settings));
     }
-    let settings = Settings::new(&config, found);
-    Ok((config, settings))
+    Err(ConfigError(mistakes.into_iter().map(|mistake| mistake.text).collect()))
 }
 
-/// Merges a layer over those below it, without its invalid values.
-fn cover(
-    below: &Figment,
-    layer: &mut Layer,
-    path: Option<&PathBuf>,
-    mistakes: &mut Vec<Mistake>,
-) -> Result<(Figment, Config), Vec<Mistake>> {
-    loop {
-        let merged = below.clone().merge(layer.clone());
-        let mistake = match Config::read(&merged, path.cloned()) {
-            Ok(config) => return Ok((merged, config)),
-            Err(mistake) => mistake,
+impl Merged {
+    /// Checks a value, and puts it over the earlier ones of its key.
+    fn add(&mut self, key: &KeySpec, value: Value, source: SettingSource) {
+        let Some(value) = present(value) else { return };
+        let (place, expected) = (source.place(key.name), &key.expected);
+        if key.restricts_access && value.as_str().is_some_and(|text| text.trim().is_empty()) {
+            let way_out = "or write None, or leave the key out";
+            self.refuse(Some(key), format!("{place}: it is empty; expected {expected}; {way_out}"));
+        } else if let Err(wrong) = key.canonical(&value) {
+            self.refuse(Some(key), format!("{place}: {wrong}; expected {expected}"));
+        } else {
+            let layer = Serialized::default(key.name, value);
+            self.figment = std::mem::take(&mut self.figment).merge(layer);
+            self.sources.insert(key.name, source);
+        }
+    }
+
+    fn add_file(&mut self, path: &Path, named_by: &str) {
+        let shown = path.display().to_string();
+        let mapping = match file::mapping(path) {
+            Ok(mapping) => mapping,
+            Err(wrong) => return self.refuse(None, format!("{named_by}: {shown} {wrong}")),
         };
-        let wrong = mistake.keys.iter().filter_map(|key| layer.values.remove(*key)).count();
-        mistakes.push(mistake);
-        // The layers below are valid, so the mistake must be in this one.
-        if wrong == 0 {
-            return Err(std::mem::take(mistakes));
-        }
-    }
-}
-
-/// Where a value was set, for error messages.
-#[derive(Debug, Clone)]
-enum Place {
-    Default,
-    File(String),
-    RustLog,
-    Environment,
-    Flags,
-}
-
-impl Place {
-    fn of(&self, key: &str) -> String {
-        let spec = KeySpec::find(key);
-        match self {
-            Self::Default => format!("the default of {key}"),
-            Self::File(path) => format!("configuration file {path}, key {key}"),
-            Self::RustLog => format!("environment variable {RUST_LOG} (key {key})"),
-            Self::Environment => {
-                let variable = spec.map(KeySpec::variable).unwrap_or_default();
-                format!("environment variable {variable} (key {key})")
-            }
-            Self::Flags => {
-                let flag = spec.map(|spec| spec.flag).unwrap_or_default();
-                format!("flag --{flag} (key {key})")
-            }
-        }
-    }
-
-    /// The source of a section, which can only be in the file.
-    fn of_file(&self) -> SettingSource {
-        match self {
-            Self::File(path) => SettingSource::File(path.clone()),
-            _ => SettingSource::Default,
-        }
-    }
-
-    fn source(&self, key: &KeySpec) -> SettingSource {
-        match self {
-            Self::Default => SettingSource::Default,
-            Self::File(path) => SettingSource::File(path.clone()),
-            Self::RustLog => SettingSource::Environment(RUST_LOG.to_owned()),
-            Self::Environment => SettingSource::Environment(key.variable()),
-            Self::Flags => SettingSource::CommandLine(format!("--{}", key.flag)),
-        }
-    }
-}
-
-#[derive(Debug, Clone)]
-struct Layer {
-    place: Place,
-    values: Dict,
-}
-
-impl Layer {
-    fn texts(place: Place, texts: Texts) -> Self {
-        let given = texts.into_iter().filter(|(key, text)| key.name != CONFIG && !is_absent(text));
-        let values = given.map(|(key, text)| (key.name.to_owned(), typed(key.kind, text)));
-        Self { place, values: values.collect() }
-    }
-
-    /// The valid part of the file.
-    fn file(chosen: &ChosenFile, mistakes: &mut Vec<Mistake>) -> Self {
-        let shown = chosen.path.display().to_string();
-        let (mapping, blank) = file::mapping(&chosen.path).unwrap_or_else(|wrong| {
-            mistakes.push(Mistake::new(format!("{}: {shown} {wrong}", chosen.named_by)));
-            (serde_yaml::Mapping::new(), Vec::new())
-        });
-        let mut values: Dict =
-            blank.into_iter().map(|key| (key.to_owned(), String::new().into())).collect();
         for (name, value) in mapping {
-            match pair(&name, &value) {
-                Ok((key, Some(value))) => drop(values.insert(key.to_owned(), value)),
-                Ok((_, None)) => {}
-                Err(wrong) => {
-                    let text = format!("configuration file {shown}{}", wrong.text);
-                    mistakes.push(Mistake { text, ..wrong });
+            let source = SettingSource::File(shown.clone());
+            match (known(&name), Value::serialize(value)) {
+                (Ok(key), Ok(value)) => self.add(key, value, source),
+                (Ok(key), Err(error)) => {
+                    self.refuse(Some(key), format!("{}: {error}", source.place(key.name)));
+                }
+                (Err(wrong), _) => {
+                    self.refuse(None, format!("configuration file {shown}: {wrong}"));
                 }
             }
         }
-        Self { place: Place::File(shown), values }
     }
 
-    /// Removes empty values that must not be empty, and reports them.
-    fn refuse_blanks(&mut self, mistakes: &mut Vec<Mistake>) {
-        for key in empty_values::NON_EMPTY_KEYS {
-            let is_blank =
-                |value: &Value| value.as_str().is_some_and(|text| text.trim().is_empty());
-            if self.values.get(key).is_some_and(is_blank) {
-                self.values.remove(key);
-                let text = format!("{}: {}", self.place.of(key), empty_values::blank(key));
-                mistakes.push(Mistake::new(text).about(&[key]));
-            }
-        }
-    }
-
-    /// The settings in this layer.
-    fn settings(&self) -> impl Iterator<Item = (&'static str, Setting)> {
-        self.values.iter().filter_map(|(name, value)| {
-            if let Some(section) = SectionSpec::find(name) {
-                return Some((section.name, Setting::of_section(value, self.place.of_file())));
-            }
-            let key = KeySpec::find(name)?;
-            Some((key.name, Setting::new(key, value, self.place.source(key))))
-        })
+    fn refuse(&mut self, key: Option<&KeySpec>, text: String) {
+        self.mistakes.push(Mistake { keys: key.iter().map(|key| key.name).collect(), text });
     }
 }
 
-impl Provider for Layer {
-    fn metadata(&self) -> Metadata {
-        let place = self.place.clone();
-        Metadata::named("settings").interpolater(move |_, path| place.of(&path.join(".")))
-    }
-
-    fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
-        Ok(Map::from([(Profile::Default, self.values.clone())]))
-    }
+/// What the environment and the flags set, lowest priority first. Only known variables are read, because orchestrators set others,
+/// such as `LALLY_PORT` for a service called `lally`.
+fn texts(
+    flags: &[(&str, String)],
+    env: &BTreeMap<String, String>,
+) -> Vec<(&'static KeySpec, String, SettingSource)> {
+    let level = KeySpec::find("log_level").zip(env.get(RUST_LOG));
+    let level =
+        level.map(|(key, text)| (key, rust_log(text), SettingSource::Environment(RUST_LOG.into())));
+    let variables = KeySpec::flags().filter_map(|key| {
+        Some((key, env.get(&key.variable())?.clone(), SettingSource::Environment(key.variable())))
+    });
+    let flags = KeySpec::flags().filter_map(|key| {
+        let (_, text) = flags.iter().find(|(name, _)| *name == key.name)?;
+        Some((key, text.clone(), SettingSource::CommandLine(format!("--{}", key.flag))))
+    });
+    level.into_iter().chain(variables).chain(flags).filter(|it| !is_absent(&it.1)).collect()
 }
 
-struct ChosenFile {
-    path: PathBuf,
-    /// The flag or variable that named the file.
-    named_by: String,
-}
-
-/// A key of the file and its value, which is `None` if the key is not set. An error is the end of a sentence that
-/// begins with the file.
-fn pair(
-    name: &serde_yaml::Value,
-    value: &serde_yaml::Value,
-) -> Result<(&'static str, Option<Value>), Mistake> {
-    let key = known(name).map_err(|wrong| Mistake::new(format!(": {wrong}")))?;
-    let value = Value::serialize(value)
-        .map_err(|error| Mistake::new(format!(", key {key}: {error}")).about(&[key]))?;
-    Ok((key, present(value)))
-}
-
-fn chosen_file(default_file: &Path, flags: &Texts, variables: &Texts) -> Option<ChosenFile> {
-    let named = |texts: &Texts, place: &Place| {
-        let (_, path) = texts.iter().find(|(key, text)| key.name == CONFIG && !is_absent(text))?;
-        Some(ChosenFile { path: path.into(), named_by: place.of(CONFIG) })
-    };
-    named(flags, &Place::Flags).or_else(|| named(variables, &Place::Environment)).or_else(|| {
-        let named_by = "configuration file".to_owned();
-        default_file.exists().then(|| ChosenFile { path: default_file.to_owned(), named_by })
+fn known(name: &serde_yaml::Value) -> Result<&'static KeySpec, String> {
+    let name = name.as_str().ok_or("a key is not a string; expected lines of KEY: VALUE")?;
+    KeySpec::find(name).ok_or_else(|| {
+        let names: Vec<_> = KEYS.iter().map(|key| key.name).collect();
+        let hint = match KeySpec::nearest(name) {
+            Some(key) => format!("did you mean {}?", key.name),
+            None => format!("expected one of {}", names.join(", ")),
+        };
+        format!("unknown key {}; {hint}", value_parsers::quoted(name))
     })
-}
-
-fn known(name: &serde_yaml::Value) -> Result<&'static str, String> {
-    let serde_yaml::Value::String(name) = name else {
-        return Err("a key is not a string; expected lines of KEY: VALUE".to_owned());
-    };
-    if let Some(key) = KeySpec::find(name).filter(|key| key.name != CONFIG) {
-        return Ok(key.name);
-    }
-    if let Some(section) = SectionSpec::find(name) {
-        return Ok(section.name);
-    }
-    let hint = if let Some(key) = KeySpec::nearest(name).filter(|key| key.name != CONFIG) {
-        format!("did you mean {}?", key.name)
-    } else {
-        let sections = SECTIONS.iter().map(|section| section.name);
-        let names = KEYS.iter().map(|key| key.name).filter(|name| *name != CONFIG).chain(sections);
-        format!("expected one of {}", names.collect::<Vec<_>>().join(", "))
-    };
-    Err(format!("unknown key {}; {hint}", value_parsers::quoted(name)))
-}
-
-fn defaults() -> Texts {
-    KEYS.iter().filter_map(|key| Some((key, key.default?.to_owned()))).collect()
-}
-
-/// Only known variables are read, because orchestrators set others, such as `LALLY_PORT` for a service called
-/// `lally`.
-fn variables(env: &Env) -> Texts {
-    let value = |key: &KeySpec| env.get(&key.variable());
-    KEYS.iter().filter_map(|key| Some((key, value(key)?.to_owned()))).collect()
 }
 
 /// `RUST_LOG` is shared with other programs, so it follows the rules of `tracing_subscriber`. There, a word that is
 /// not a level is a module whose messages are all logged. It is written out here, since `log_level` is stricter.
-fn rust_log(env: &Env) -> Texts {
+fn rust_log(text: &str) -> String {
     let spelt_out = |part: &str| {
         let bare = !part.is_empty() && !part.contains('=') && !value_parsers::is_level(part);
         if bare { format!("{part}=trace") } else { part.to_owned() }
     };
-    let text = env.get(RUST_LOG).map(|text| {
-        if text.contains('[') {
-            return text.to_owned();
-        }
-        text.split(',').map(str::trim).map(spelt_out).collect::<Vec<_>>().join(",")
-    });
-    KeySpec::find(LOG_LEVEL).zip(text).into_iter().collect()
+    if text.contains('[') {
+        return text.to_owned();
+    }
+    text.split(',').map(str::trim).map(spelt_out).collect::<Vec<_>>().join(",")
 }
 
-fn typed(kind: Kind, text: String) -> Value {
-    match kind {
-        Kind::Switch => text.parse::<bool>().map_or_else(|_| text.into(), Value::from),
-        Kind::Number => text.parse::<u64>().map_or_else(|_| text.into(), Value::from),
-        Kind::Text | Kind::List => text.into(),
+/// Whether this text means "no value".
+fn is_absent(text: &str) -> bool {
+    matches!(text, "None" | "null" | "~")
+}
+
+/// Removes the parts of a value that are not set. `None` if the value itself is not set.
+fn present(value: Value) -> Option<Value> {
+    match value {
+        Value::Empty(..) => None,
+        Value::String(_, text) if is_absent(&text) => None,
+        Value::Array(tag, items) => {
+            Some(Value::Array(tag, items.into_iter().filter_map(present).collect()))
+        }
+        Value::Dict(tag, values) => {
+            let given = values.into_iter().filter_map(|(key, value)| Some((key, present(value)?)));
+            Some(Value::Dict(tag, given.collect()))
+        }
+        value => Some(value),
     }
 }
 
@@ -296,9 +190,19 @@ fn typed(kind: Kind, text: String) -> Value {
 mod tests {
     use super::super::memory::default_max_memory;
     use super::*;
-    use crate::adapters::config::{Fsync, LogFormat, SeedAddr};
+    use crate::adapters::config::{ConfigInputs, Flags, Fsync, LogFormat, SeedAddr};
     use crate::domain::QuorumSpec;
     use std::time::Duration;
+
+    const NON_EMPTY_KEYS: [&str; 7] = [
+        "tokens",
+        "metrics_need_token",
+        "http_tls_cert",
+        "http_tls_key",
+        "peer_tls_ca",
+        "peer_tls_cert",
+        "peer_tls_key",
+    ];
 
     /// The example from the product's description, word for word.
     const EXAMPLE: &str = "\
@@ -367,8 +271,8 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     #[test]
     fn nothing_given_gives_the_defaults() {
         let config = layers().config();
-        assert_eq!(config.config_file, None);
-        assert!(!config.fresh && config.replay_log.is_none() && config.seed_nodes.is_empty());
+        assert_eq!(layers().load().unwrap().1.file, None);
+        assert!(!config.fresh && config.replay_log.is_none() && config.seed_node.is_empty());
         assert!(!config.recover_from_peers);
         assert_eq!((config.http_port, config.grpc_port), (3_000, 50_071));
         assert_eq!((config.read_quorum, config.write_quorum), (QuorumSpec::ONE, QuorumSpec::ONE));
@@ -396,8 +300,8 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     #[test]
     fn the_example_of_the_description_is_the_defaults() {
         let layers = file(EXAMPLE);
-        let mut config = layers.config();
-        assert_eq!(config.config_file.take(), Some(layers.path("lally.yml")));
+        let (config, settings) = layers.load().unwrap();
+        assert_eq!(settings.file, Some(layers.path("lally.yml")));
         assert_eq!(config, self::layers().config());
     }
 
@@ -420,11 +324,10 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     #[test]
     fn absent_in_every_spelling_leaves_the_layer_below() {
         for absent in ["None", "null", "~", "", "\"None\"", "\"~\""] {
-            let is_refused =
-                |name| absent.is_empty() && empty_values::NON_EMPTY_KEYS.contains(&name);
-            for key in KEYS.iter().filter(|key| key.name != CONFIG && !is_refused(key.name)) {
+            let is_refused = |name| absent.is_empty() && NON_EMPTY_KEYS.contains(&name);
+            for key in KEYS.iter().filter(|key| !is_refused(key.name)) {
                 let config = file(format!("{}: {absent}\n", key.name)).config();
-                assert_eq!(Config { config_file: None, ..config }, layers().config());
+                assert_eq!(config, layers().config());
             }
         }
         for absent in ["None", "null", "~"] {
@@ -437,7 +340,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
 
     #[test]
     fn what_keeps_strangers_out_is_not_left_blank() {
-        for name in empty_values::NON_EMPTY_KEYS {
+        for name in NON_EMPTY_KEYS {
             let key = KeySpec::find(name).unwrap();
             let says = [name, "it is empty", "expected", "None"];
             for blank in ["", "\"\"", "'  '", "# later"] {
@@ -455,11 +358,8 @@ write_quorum: 1 # Number of nodes required for a successful write operation
                 assert_says(&layers().args(&[&flag]).refused(), &says);
             }
         }
-        let all: String = empty_values::NON_EMPTY_KEYS.map(|name| format!("{name}:\n")).concat();
-        assert_eq!(
-            file(all).refused().matches("it is empty").count(),
-            empty_values::NON_EMPTY_KEYS.len()
-        );
+        let all: String = NON_EMPTY_KEYS.map(|name| format!("{name}:\n")).concat();
+        assert_eq!(file(all).refused().matches("it is empty").count(), NON_EMPTY_KEYS.len());
     }
 
     #[test]
@@ -537,28 +437,27 @@ write_quorum: 1 # Number of nodes required for a successful write operation
             variables = variables.env(&key.variable(), text);
             flags = flags.args(&[&format!("--{}={text}", key.flag)]);
         }
-        let from_file = Config { config_file: None, ..file(&yaml).config() };
+        let from_file = file(&yaml).config();
         assert_eq!(flags.config(), from_file);
         assert_eq!(variables.config(), from_file);
         assert_eq!(from_file.write_quorum.to_string(), "2");
         assert_eq!(from_file.max_body_bytes, 20 << 20);
         assert_eq!(from_file.max_memory, Some(8 << 30));
         assert_ne!(from_file.worker_threads.get(), 0);
-        let limits = from_file.limits;
         assert_eq!((from_file.max_connections, from_file.max_in_flight), (20, 10));
-        assert_eq!((limits.max_headers, limits.max_header_bytes), (12, 9 << 10));
+        assert_eq!((from_file.max_headers, from_file.max_header_bytes), (12, 9 << 10));
         let timeouts = [
             from_file.header_read_timeout,
             from_file.body_read_timeout,
             from_file.keep_alive_timeout,
             from_file.shutdown_delay,
-            limits.write_timeout,
-            limits.peer_timeout,
+            from_file.write_timeout,
+            from_file.peer_timeout,
         ];
         assert_eq!(timeouts.map(|timeout| timeout.as_secs()), [1, 2, 3, 8, 4, 7]);
-        assert_eq!((limits.max_log_queue, limits.max_hints), (5 << 20, 6 << 20));
-        assert_eq!((limits.max_peer_connections, limits.max_peer_streams), (13, 16));
-        assert_eq!(limits.max_pending_bytes, 20 << 20);
+        assert_eq!((from_file.max_log_queue, from_file.max_hints), (5 << 20, 6 << 20));
+        assert_eq!((from_file.max_peer_connections, from_file.max_peer_streams), (13, 16));
+        assert_eq!(from_file.max_pending_bytes, 20 << 20);
         let replay = layers().env("LALLY_REPLAY_LOG", "/x.aof").config().replay_log;
         assert_eq!(replay, Some(PathBuf::from("/x.aof")));
     }
@@ -575,7 +474,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
             layers().env("LALLY_SEED_NODE", "127.0.0.1:1,localhost:2"),
             layers().args(&["--seed-node", "127.0.0.1:1", "--seed_node", "localhost:2"]),
         ] {
-            assert_eq!(layers.config().seed_nodes, expected);
+            assert_eq!(layers.config().seed_node, expected);
         }
     }
 
@@ -589,7 +488,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
         assert_eq!(layers.config().http_port, 2);
         let layers = layers.args(&["--config", third.to_str().unwrap()]);
         assert_eq!(layers.config().http_port, 3);
-        assert_eq!(layers.config().config_file, Some(third));
+        assert_eq!(layers.load().unwrap().1.file, Some(third));
     }
 
     #[test]
@@ -672,6 +571,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
             ("max_clock_drift", "2h", "to 1h"),
             ("failover_timeout", "10ms", "from 100ms"),
             ("copies", "0", "all, or a whole number"),
+            ("copies", "10", "from 1 to 9"),
             ("zone", "a/b", "1 to 64 characters"),
             ("replace_after", "1ms", "from 1s"),
             ("transfer_rate", "0", "from 1KiB"),
@@ -782,7 +682,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
         let message = layers().args(&["--max-pending-bytes", "1MiB"]).refused();
         assert_says(&message, &["max-pending-bytes", "max_body_bytes", "longest body"]);
         let config = layers().args(&["--max-pending-bytes", "7MiB"]).config();
-        assert_eq!(config.limits.max_pending_bytes, config.max_body_bytes);
+        assert_eq!(config.max_pending_bytes, config.max_body_bytes);
     }
 
     #[test]

@@ -1,13 +1,16 @@
 //! Parsers for values: durations, sizes, addresses and names.
 //!
-//! Their errors say what is wrong with a value. The table of keys says what is expected instead.
+//! Their errors say what is wrong with a value. The setting says what is expected instead.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use figment::value::{Num, Value};
+use jiff::SignedDuration;
 
 /// How many characters of an invalid value are quoted.
 const MAX_QUOTED_CHARS: usize = 60;
@@ -74,13 +77,8 @@ impl fmt::Display for Bracketed<'_> {
 pub(crate) fn shown(value: &Value) -> String {
     match value {
         Value::String(_, text) => quoted(text),
-        Value::Char(_, c) => quoted(&c.to_string()),
-        Value::Bool(_, b) => b.to_string(),
-        Value::Num(..) => {
-            let number = value.to_num().and_then(Num::to_i128);
-            let number = number.map(|n| n.to_string());
-            let number = number.or_else(|| value.to_u128().map(|n| n.to_string()));
-            number.or_else(|| value.to_f64().map(|n| n.to_string())).unwrap_or_default()
+        Value::Char(..) | Value::Bool(..) | Value::Num(..) => {
+            serde_yaml::to_string(value).unwrap_or_default().trim_end().to_owned()
         }
         Value::Empty(..) => "nothing".to_owned(),
         Value::Dict(..) => "a mapping".to_owned(),
@@ -119,28 +117,20 @@ pub(crate) fn integer(value: &Value) -> Result<u64, ValueError> {
     })
 }
 
-pub(crate) fn in_range<T: PartialOrd + Copy>(
-    n: T,
+/// Checks and converts what was read from `value`.
+pub(crate) fn in_range<T: PartialOrd, U: TryFrom<T>>(
+    read: T,
     min: T,
     max: T,
-    v: &Value,
-) -> Result<T, ValueError> {
-    if n < min || n > max { Err(format!("{} is out of range", shown(v))) } else { Ok(n) }
+    value: &Value,
+) -> Result<U, ValueError> {
+    let valid = (min..=max).contains(&read).then_some(read).and_then(|it| it.try_into().ok());
+    valid.ok_or_else(|| format!("{} is out of range", shown(value)))
 }
 
-/// Parses a whole number followed by `ms`, `s`, `m` or `h`.
 pub(crate) fn duration(value: &Value) -> Result<Duration, ValueError> {
     let wrong = || format!("{} is not a duration (a whole number and ms, s, m or h)", shown(value));
-    let Value::String(_, text) = value else { return Err(wrong()) };
-    let (number, unit) = number_and_unit(text).ok_or_else(wrong)?;
-    let ms_per_unit = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return Err(wrong()),
-    };
-    number.checked_mul(ms_per_unit).map(Duration::from_millis).ok_or_else(wrong)
+    with_unit(value, &["ms", "s", "m", "h"]).map(SignedDuration::unsigned_abs).ok_or_else(wrong)
 }
 
 /// Parses a duration on a command line, such as `250ms`.
@@ -153,31 +143,54 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 
 /// Parses a number of bytes, or a whole number followed by `B`, `KiB`, `MiB` or `GiB`.
 pub(crate) fn size(value: &Value) -> Result<u64, ValueError> {
-    let Value::String(_, text) = value else { return integer(value) };
-    let wrong = || format!("{} is not a size", shown(value));
-    let (number, unit) = number_and_unit(text).ok_or_else(wrong)?;
-    let shift = match unit {
-        "B" => 0,
-        "KiB" => 10,
-        "MiB" => 20,
-        "GiB" => 30,
-        _ => return Err(wrong()),
-    };
-    number.checked_mul(1 << shift).ok_or_else(wrong)
+    match with_unit(value, &["B", "KiB", "MiB", "GiB"]) {
+        // The parser saturates.
+        Some(ByteSize(bytes)) if bytes < u64::MAX => Ok(bytes),
+        _ if value.as_str().is_none() => integer(value),
+        _ => Err(format!("{} is not a size", shown(value))),
+    }
 }
 
-/// The items of a list, or of one text with commas.
-pub(crate) fn list(value: &Value) -> Result<Vec<&str>, ValueError> {
-    if let Value::Array(_, items) = value {
-        let nested: Result<Vec<_>, _> = items.iter().map(|item| text(item).map(split)).collect();
-        return Ok(nested?.into_iter().flatten().collect());
+pub(crate) fn path(value: &Value) -> Result<PathBuf, ValueError> {
+    let text = text(value)?;
+    if text.contains('\0') {
+        return Err(format!("{} contains a NUL", quoted(text)));
     }
-    Ok(split(text(value)?).collect())
+    // Shells expand `~` on a command line, but not in files and variables.
+    match text.strip_prefix('~') {
+        Some(rest) if rest.is_empty() || rest.starts_with('/') => {
+            let home = std::env::home_dir().filter(|home| !home.as_os_str().is_empty());
+            let home =
+                home.ok_or_else(|| format!("{}: there is no home directory", quoted(text)))?;
+            Ok(home.join(rest.trim_start_matches('/')))
+        }
+        _ => Ok(text.into()),
+    }
+}
+
+/// The items of a list. A single item does not need to be in one.
+pub(crate) fn items(value: &Value) -> &[Value] {
+    value.as_array().unwrap_or(std::slice::from_ref(value))
+}
+
+/// Reads the items of a list, or of one text with commas. Leaves out duplicates.
+pub(crate) fn list_of<T: PartialEq>(
+    value: &Value,
+    read: impl Fn(&str) -> Result<T, ValueError>,
+) -> Result<Vec<T>, ValueError> {
+    let mut all = Vec::new();
+    for item in items(value) {
+        for part in split(text(item)?) {
+            let new = Some(read(part)?).filter(|it| !all.contains(it));
+            all.extend(new);
+        }
+    }
+    Ok(all)
 }
 
 /// Origins in the form that browsers send: lower case, without a path, and without the default port of the scheme.
 pub(crate) fn origins(value: &Value) -> Result<Vec<String>, ValueError> {
-    list(value)?.into_iter().map(origin).collect()
+    list_of(value, origin)
 }
 
 fn origin(text: &str) -> Result<String, ValueError> {
@@ -266,10 +279,11 @@ fn split(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim)
 }
 
-fn number_and_unit(text: &str) -> Option<(u64, &str)> {
-    let end = text.find(|c: char| !c.is_ascii_digit())?;
-    let (number, unit) = text.split_at_checked(end)?;
-    Some((number.parse().ok()?, unit.trim_start()))
+/// Parses a whole number with one of these units. The libraries accept more, such as `1GB`, which means another size in Redis.
+fn with_unit<T: FromStr>(value: &Value, units: &[&str]) -> Option<T> {
+    let text = value.as_str()?;
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit()).trim_start();
+    text.parse().ok().filter(|_| units.contains(&unit))
 }
 
 fn host_and_port(text: &str) -> Result<(String, Option<u16>), ValueError> {

@@ -117,8 +117,8 @@ fn node_here(
         return address(named).map_err(wrong);
     }
     let config = inputs.load_for_command()?;
-    if config.security.http_tls.is_some() && ca.is_none() {
-        let own = config.security.peer_tls.map(|tls| tls.ca);
+    if config.http_tls_cert.is_some() && ca.is_none() {
+        let own = config.peer_tls_ca;
         let unknown = "the node uses TLS; set --ca to the CA of its certificate";
         *ca = Some(own.ok_or_else(|| mistake(unknown.to_owned()))?);
     }

@@ -91,7 +91,7 @@ fn refuse_unreachable_seeds(config: &Config, seeds: &[Vec<SocketAddr>]) -> Resul
     if !config.bind.to_canonical().is_loopback() {
         return Ok(());
     }
-    for (seed, resolved) in config.seed_nodes.iter().zip(seeds) {
+    for (seed, resolved) in config.seed_node.iter().zip(seeds) {
         if !resolved.is_empty() && resolved.iter().all(|addr| !addr.ip().is_loopback()) {
             return Err(RunError::Usage(format!(
                 "seed_node {seed} is on another host, which cannot reach this node on {}; add --bind with an address that it can reach, or --bind 0.0.0.0",
@@ -187,7 +187,7 @@ async fn resolve(config: &Config) -> Vec<Vec<SocketAddr>> {
         };
         addrs.map(Iterator::collect).unwrap_or_default()
     };
-    join_all(config.seed_nodes.iter().map(lookup)).await
+    join_all(config.seed_node.iter().map(lookup)).await
 }
 
 /// Asks the routing table. Connecting a UDP socket sends nothing.

@@ -1,11 +1,11 @@
 //! The parts of a node that accept new settings while it runs: the limits of requests, and those of HTTP.
 //!
-//! The list of these settings is in `adapters/config/changes.rs` and, for users, in `docs/configuration.md`.
+//! These settings are marked `live` in `adapters/config/config.rs`. `docs/configuration.md` lists them for users.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::adapters::config::Config;
+use crate::adapters::config::{Config, RedisReads};
 use crate::adapters::http::{ClientOptions, LiveOptions};
 use crate::app::{LiveSettings, RequestLimits};
 use crate::domain::MemoryLimit;
@@ -55,15 +55,15 @@ pub(crate) fn http_options(config: &Config) -> ClientOptions {
         header_read_timeout: config.header_read_timeout,
         keep_alive_timeout: config.keep_alive_timeout,
         body_read_timeout: config.body_read_timeout,
-        max_pending_bytes: config.limits.max_pending_bytes,
-        max_reply_memory: config.limits.max_reply_memory,
-        max_headers: config.limits.max_headers,
-        max_header_bytes: config.limits.max_header_bytes,
-        write_timeout: config.limits.write_timeout,
+        max_pending_bytes: config.max_pending_bytes,
+        max_reply_memory: config.max_reply_memory,
+        max_headers: config.max_headers,
+        max_header_bytes: config.max_header_bytes,
+        write_timeout: config.write_timeout,
         slow_log_threshold: config.slow_log_threshold,
         drain: DRAIN_TIMEOUT,
         console: config.console,
-        local_reads: config.has_local_redis_reads,
-        batch_responses: config.has_one_worker(),
+        local_reads: config.redis_reads == RedisReads::Local,
+        batch_responses: config.worker_threads.get() == 1,
     }
 }

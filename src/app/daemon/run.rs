@@ -162,7 +162,7 @@ async fn asked_to_stop(signals: &mut dyn Signals) {
 async fn start(config: Config, reloading: Reloading) -> Result<Running, RunError> {
     tracing::info!(version = %env!("CARGO_PKG_VERSION"), "starting");
     let addresses = Addresses::open(&config).await?;
-    raise_limit(config.max_connections.saturating_add(config.limits.max_peer_connections));
+    raise_limit(config.max_connections.saturating_add(config.max_peer_connections));
     let (credentials, hooks) = read_files(&config)?;
     credentials.report(&config);
     let storage = Storage::open(&config).await?;
@@ -275,9 +275,8 @@ impl Running {
         tracing::info!(records = replayed.records, bytes = replayed.bytes, "log replayed");
         report_space(&storage.log, &node.client_api().stats());
 
-        let limits = &config.limits;
         let options = ServerOptions::new(&config.cluster_name, id)
-            .limited(limits.max_peer_connections, limits.max_peer_streams)
+            .limited(config.max_peer_connections, config.max_peer_streams)
             .upgraded_by(credentials.peers.as_ref().map(upgrade_incoming));
         node.live().meter_peer_connections_by(options.meter());
         let peers = telemetry.of_peers(node.replica_api());
@@ -411,14 +410,14 @@ async fn report(
 fn settings(config: &Config, addresses: &Addresses, random_seed: u64) -> NodeSettings {
     let limits = request_limits(config);
     NodeSettings {
-        seeds: config.seed_nodes.iter().map(ToString::to_string).collect(),
+        seeds: config.seed_node.iter().map(ToString::to_string).collect(),
         read_quorum: limits.read_quorum,
         write_quorum: limits.write_quorum,
         request_timeout: limits.request_timeout,
         max_value_bytes: limits.max_value_bytes,
         redis_max_value_bytes: limits.redis_max_value_bytes,
-        peer_timeout: config.limits.peer_timeout,
-        max_hint_bytes: config.limits.max_hints,
+        peer_timeout: config.peer_timeout,
+        max_hint_bytes: config.max_hints,
         slow_log_threshold: config.slow_log_threshold,
         max_memory: limits.max_memory,
         max_clock_drift: config.max_clock_drift,

@@ -32,20 +32,20 @@ impl Credentials {
     /// # Errors
     /// What is wrong with each of them, and what to do about it.
     pub(crate) fn read(config: &Config) -> Result<Self, Vec<String>> {
-        let security = &config.security;
         let mut mistakes = Vec::new();
-        let tokens = security.tokens.as_ref().and_then(|path| {
+        let tokens = config.tokens.as_ref().and_then(|path| {
             TokenFile::open(path, resp::can_deny)
                 .map_err(|error| mistakes.push(of_tokens(&error)))
                 .ok()
         });
-        let http = security.http_tls.as_ref().and_then(|files| {
-            let named = [("http_tls_cert", &files.cert), ("http_tls_key", &files.key)];
-            let read = HttpTls::open(&files.cert, &files.key);
+        let http = config.http_tls_cert.as_ref().zip(config.http_tls_key.as_ref());
+        let http = http.and_then(|(cert, key)| {
+            let named = [("http_tls_cert", cert), ("http_tls_key", key)];
+            let read = HttpTls::open(cert, key);
             read.map_err(|errors| mistakes.extend(of_files("http_tls", &named, &errors))).ok()
         });
-        let peers = security.peer_tls.as_ref().and_then(|files| {
-            let (ca, cert, key) = (&files.ca, &files.cert.cert, &files.cert.key);
+        let peers = config.peer_tls_ca.as_ref().and_then(|ca| {
+            let (cert, key) = (config.peer_tls_cert.as_ref()?, config.peer_tls_key.as_ref()?);
             let named = [("peer_tls_ca", ca), ("peer_tls_cert", cert), ("peer_tls_key", key)];
             let files = PeerTlsFiles { ca: ca.clone(), cert: cert.clone(), key: key.clone() };
             let read = PeerTls::open(files, &config.cluster_name);
@@ -56,8 +56,8 @@ impl Credentials {
         }
         let (tokens, http) = (tokens.map(Arc::new), http.map(Arc::new));
         let is_on_loopback = config.bind.to_canonical().is_loopback();
-        let origins = Origins::new(&security.allowed_origins, is_on_loopback);
-        let metrics_need_token = security.metrics_need_token;
+        let origins = Origins::new(&config.allowed_origins, is_on_loopback);
+        let metrics_need_token = config.metrics_need_token;
         Ok(Self { tokens, metrics_need_token, origins, http, peers })
     }
 

@@ -46,7 +46,7 @@ impl Storage {
         let new_id = NodeId::new(rand::random());
         let identity = Identity::load(metadata_file.as_ref(), &config.cluster_name, new_id).await?;
         let options = aof_options(config, &dir, identity.id());
-        let knows_others = !config.seed_nodes.is_empty() || identity.knows_members();
+        let knows_others = !config.seed_node.is_empty() || identity.knows_members();
         let change = LogChange::prepare(config, &dir, &options, knows_others).await?;
         let data = change.local_data();
         let (metadata, last_phase) = identity.claim(metadata_file.as_ref(), data).await?;
@@ -74,7 +74,7 @@ fn aof_options(config: &Config, dir: &DataDir, node: NodeId) -> AofOptions {
         Fsync::EverySec => FsyncPolicy::EverySec,
         Fsync::Never => FsyncPolicy::Never,
     };
-    let queue_bytes = config.limits.max_log_queue;
+    let queue_bytes = config.max_log_queue;
     let options = AofOptions::new(&dir.log_dir(), &config.cluster_name, node);
     AofOptions { fsync, queue_bytes, ..options }
 }

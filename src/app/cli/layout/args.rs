@@ -6,6 +6,7 @@ use clap::{Args, Subcommand, value_parser};
 
 use crate::adapters::config::parse_duration;
 use crate::app::cli::ask::AskedNode;
+use crate::ports::MAX_COPIES;
 
 const CODES: &str = "Exit codes: 0 success; 1 refused, not confirmed, or timed out; 2 usage; 5 node \
                      unreachable.\n\nSee also: docs/scaling.md";
@@ -49,7 +50,7 @@ Examples:
 {CODES}"))]
     Plan {
         /// With this number of copies.
-        #[arg(long, value_name = "N", group = "change", value_parser = value_parser!(u8).range(1..))]
+        #[arg(long, value_name = "N", group = "change", value_parser = value_parser!(u8).range(1..=i64::from(MAX_COPIES)))]
         copies: Option<u8>,
         /// Without this node.
         #[arg(long, value_name = "NODE", group = "change")]
@@ -73,7 +74,7 @@ Examples:
 {CODES}"))]
     Copies {
         /// How many nodes hold each key.
-        #[arg(value_name = "N", value_parser = value_parser!(u8).range(1..))]
+        #[arg(value_name = "N", value_parser = value_parser!(u8).range(1..=i64::from(MAX_COPIES)))]
         count: u8,
         /// Do not ask.
         #[arg(long)]

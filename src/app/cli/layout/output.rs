@@ -1,5 +1,7 @@
 //! Formats a layout for people. The caller escapes control characters.
 
+use bytesize::ByteSize;
+
 use crate::adapters::http::{LayoutAnswer, MoveAnswer};
 use crate::app::cli::ask::table;
 use crate::domain::layout::NodeUse;
@@ -75,7 +77,7 @@ fn nodes(answer: &LayoutAnswer) -> String {
         } else {
             node.voter.then_some("voter")
         };
-        let limit = node.max_memory.map(|it| format!(" of {}", it >> 20)).unwrap_or_default();
+        let limit = node.max_memory.map(|it| format!(" of {}", ByteSize(it))).unwrap_or_default();
         let row = [
             Some(node.id.to_string()),
             node.http_addr.clone(),
@@ -86,7 +88,7 @@ fn nodes(answer: &LayoutAnswer) -> String {
             Some(node.partitions.to_string()),
             Some(node.planned.to_string()),
             node.keys.map(|it| it.to_string()),
-            node.live_bytes.map(|it| format!("{}{limit} MiB", it >> 20)),
+            node.live_bytes.map(|it| format!("{}{limit}", ByteSize(it))),
         ];
         rows.push(row.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
     }

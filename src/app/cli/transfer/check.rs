@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
+use bytesize::ByteSize;
+
 use crate::adapters::resp::commands::command::{Command, Run};
 use crate::adapters::resp::commands::subcommands::subcommands;
 use crate::adapters::transfer::rdb::input::ReadError;
@@ -78,9 +80,9 @@ pub(super) fn check(server: &Server, out: &mut dyn Write) -> Result<(), CommandE
     );
     writeln!(
         out,
-        "{}: {version}, {keys} keys, {} MiB",
+        "{}: {version}, {keys} keys, {}",
         server.name,
-        info.number("used_memory").div_ceil(1 << 20)
+        ByteSize(info.number("used_memory"))
     )?;
     let memory = format!("about {mib} MiB of data on each node, from a sample of {sampled} keys");
     for (title, lines) in [

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use bytesize::ByteSize;
 use clap::Args;
 use http_body_util::BodyExt;
 use serde_json::json;
@@ -74,7 +75,7 @@ pub(crate) async fn export(
         bytes += piece.len();
         if shown.elapsed() >= PROGRESS_INTERVAL {
             shown = Instant::now();
-            writeln!(io::stderr(), "{} MiB written", bytes >> 20).ok();
+            writeln!(io::stderr(), "{} written", ByteSize(bytes as u64)).ok();
         }
     }
     writeln!(io::stderr(), "{keys} keys exported").ok();
