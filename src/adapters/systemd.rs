@@ -47,11 +47,6 @@ impl ServiceManager {
         Self { address: address.filter(|address| !address.is_empty()) }
     }
 
-    /// Whether there is a service manager.
-    pub const fn listens(&self) -> bool {
-        self.address.is_some()
-    }
-
     /// Sends a milestone, if there is a new one, and a status message. Takes a second at most. Errors are only
     /// logged, because a broken socket is no reason to stop the node.
     pub async fn tell(&self, milestone: Option<Milestone>, status: &str) {
@@ -153,7 +148,7 @@ mod tests {
     async fn nobody_is_told_where_nobody_listens() {
         for address in [None, Some(OsString::new())] {
             let nobody = ServiceManager::at(address);
-            assert!(!nobody.listens());
+            assert!(nobody.address.is_none());
             nobody.tell(Some(Milestone::Ready), "serves").await;
         }
     }

@@ -6,7 +6,6 @@
 //! A page ends when it is full, or when it has used up its budget of work. The budget counts entries, not time, so the
 //! same data gives the same pages on a busy machine.
 
-use std::borrow::Borrow;
 use std::fmt;
 use std::str::FromStr;
 
@@ -86,24 +85,6 @@ pub struct KeyPage {
 }
 
 impl KeyPage {
-    /// A page with the first of these keys, at most `limit`, except that those at one place stay together. They must be
-    /// in the order of their places. No more of them are taken than needed. If all fit, the next page begins at `next`.
-    pub fn of<K: Borrow<Key>>(
-        in_order: impl IntoIterator<Item = (Cursor, K)>,
-        limit: usize,
-        next: Option<Cursor>,
-    ) -> Self {
-        let (mut keys, mut last) = (Vec::new(), None);
-        for (place, key) in in_order {
-            if let Some(last) = last.filter(|last| keys.len() >= limit && *last != place) {
-                return Self { keys, next: Cursor::next(last), examined: 0 };
-            }
-            keys.push(key.borrow().clone());
-            last = Some(place);
-        }
-        Self { keys, next, examined: 0 }
-    }
-
     /// Joins shorter pages until there are `limit` keys, the listing ends, or the budget of work is used up.
     ///
     /// `list` returns a page from a cursor on, with a limit. It may leave keys out. This function looks one key ahead,
@@ -151,10 +132,10 @@ mod tests {
         let mut keys: Vec<_> = keys.map(|key| (Cursor::of(KeyHash::of(&key)), key)).collect();
         keys.sort();
         let step = |from: Cursor, limit: usize| {
-            let rest = keys.iter().filter(|(place, _)| *place >= from).cloned();
-            let mut page = KeyPage::of(rest, limit.min(10), None);
-            page.keys.retain(&is_wanted);
-            KeyPage { examined: cost, ..page }
+            let mut rest = keys.iter().filter(|(place, _)| *place >= from).cloned();
+            let keys =
+                rest.by_ref().take(limit.min(10)).map(|it| it.1).filter(&is_wanted).collect();
+            KeyPage { keys, next: rest.next().map(|it| it.0), examined: cost }
         };
         let first = KeyPage::fill(Cursor::default(), limit, step);
         let next = |page: &KeyPage| Some(KeyPage::fill(page.next?, limit, step));

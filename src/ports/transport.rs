@@ -311,14 +311,9 @@ impl PeerError {
         }
     }
 
-    /// All values of [`reason`](Self::reason), in the order of [`PeerStats::failures`].
+    /// The kinds of errors, in the order of [`PeerStats::failures`].
     pub const REASONS: [&'static str; 5] =
         ["unreachable", "timed_out", "refused", "rejected", "protocol"];
-
-    /// The kind of error in one word.
-    pub fn reason(&self) -> &'static str {
-        Self::REASONS.get(self.place()).copied().unwrap_or_default()
-    }
 
     pub(super) const fn place(&self) -> usize {
         match self {

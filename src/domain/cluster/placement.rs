@@ -10,12 +10,7 @@ pub struct Placement<'a> {
 }
 
 impl<'a> Placement<'a> {
-    /// All members are owners.
-    pub const fn of(view: &'a MemberView) -> Self {
-        Self::among(view, None)
-    }
-
-    /// With these [owners](crate::domain::layout::Layout::owners).
+    /// With these [owners](crate::domain::layout::Layout::owners). Without any, all members are owners.
     pub const fn among(view: &'a MemberView, owners: Option<&'a [NodeId]>) -> Self {
         Self { view, owners }
     }

@@ -81,6 +81,7 @@ fn check_refusals(nodes: &[Node]) {
     for body in [
         json!({ "action": "shuffle" }),
         json!({ "action": "copies", "copies": 0 }),
+        json!({ "action": "copies", "copies": 10 }),
         json!({ "action": "pause", "copies": 2 }),
         json!({ "action": "pause", "dryrun": true }),
         json!({ "action": "remove", "node": "db-1" }),

@@ -7,13 +7,13 @@ use serde_json::Value as Json;
 use crate::adapters::clients::errors::ApiError;
 use crate::domain::NodeId;
 use crate::domain::layout::{NodeUse, PartitionSet};
-use crate::ports::{CrossSlot, LayoutChange};
+use crate::ports::{CrossSlot, LayoutChange, MAX_COPIES};
 
 use super::fields::parse;
 use super::option_fields::Optional;
 use super::render::Id;
 
-const FORM: &str = r#"{"action": "apply", "pause" or "recover"}, {"action": "copies", "copies": a whole number >= 1} or {"action": "remove" or "add", "node": a node id}, optionally with "dry_run": true"#;
+const FORM: &str = r#"{"action": "apply", "pause" or "recover"}, {"action": "copies", "copies": a whole number from 1 to 9} or {"action": "remove" or "add", "node": a node id}, optionally with "dry_run": true"#;
 
 /// The response. `docs/api.md` explains the fields.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -102,7 +102,7 @@ pub(crate) struct MoveAnswer {
 pub(crate) struct LayoutRequest {
     action: String,
     #[serde(default)]
-    #[schemars(range(min = 1))]
+    #[schemars(range(min = 1, max = MAX_COPIES))]
     copies: Optional<u8>,
     #[serde(default)]
     node: Optional<Id>,
@@ -118,7 +118,7 @@ pub(crate) fn parse_change(body: &[u8]) -> Result<(LayoutChange, bool), ApiError
         ("apply", None, None) => LayoutChange::Apply,
         ("pause", None, None) => LayoutChange::Pause,
         ("recover", None, None) => LayoutChange::Recover,
-        ("copies", Some(copies @ 1..), None) => LayoutChange::Copies(copies.into()),
+        ("copies", Some(copies @ 1..=MAX_COPIES), None) => LayoutChange::Copies(copies.into()),
         ("remove", None, Some(node)) => LayoutChange::Remove(node),
         ("add", None, Some(node)) => LayoutChange::Add(node),
         _ => {
