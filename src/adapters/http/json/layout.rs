@@ -7,10 +7,10 @@ use serde_json::Value as Json;
 use crate::adapters::clients::errors::ApiError;
 use crate::domain::NodeId;
 use crate::domain::layout::{NodeUse, PartitionSet};
-use crate::ports::{CrossSlot, LayoutChange, MAX_COPIES};
+use crate::ports::{CrossSlot, LayoutChange};
 
 use super::fields::parse;
-use super::option_fields::Optional;
+use super::option_fields::{Copies, Optional};
 use super::render::Id;
 
 const FORM: &str = r#"{"action": "apply", "pause" or "recover"}, {"action": "copies", "copies": a whole number from 1 to 9} or {"action": "remove" or "add", "node": a node id}, optionally with "dry_run": true"#;
@@ -102,8 +102,7 @@ pub(crate) struct MoveAnswer {
 pub(crate) struct LayoutRequest {
     action: String,
     #[serde(default)]
-    #[schemars(range(min = 1, max = MAX_COPIES))]
-    copies: Optional<u8>,
+    copies: Optional<Copies>,
     #[serde(default)]
     node: Optional<Id>,
     /// Only check the change.
@@ -114,11 +113,12 @@ pub(crate) struct LayoutRequest {
 /// Parses a change, and whether it is a dry run.
 pub(crate) fn parse_change(body: &[u8]) -> Result<(LayoutChange, bool), ApiError> {
     let LayoutRequest { action, copies, node, dry_run } = parse(body, FORM, "")?;
-    let change = match (action.as_str(), copies.0, node.0.map(|id| id.0)) {
+    let copies = copies.0.and_then(|it| usize::try_from(it.0).ok());
+    let change = match (action.as_str(), copies, node.0.map(|id| id.0)) {
         ("apply", None, None) => LayoutChange::Apply,
         ("pause", None, None) => LayoutChange::Pause,
         ("recover", None, None) => LayoutChange::Recover,
-        ("copies", Some(copies @ 1..=MAX_COPIES), None) => LayoutChange::Copies(copies.into()),
+        ("copies", Some(copies), None) => LayoutChange::Copies(copies),
         ("remove", None, Some(node)) => LayoutChange::Remove(node),
         ("add", None, Some(node)) => LayoutChange::Add(node),
         _ => {

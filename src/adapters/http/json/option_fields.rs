@@ -9,7 +9,7 @@ use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use crate::domain::QuorumSpec;
-use crate::ports::{Consistency, RequestOptions};
+use crate::ports::{Consistency, MAX_COPIES, RequestOptions};
 
 /// The longest timeout that a client may request.
 pub(crate) const MAX_TIMEOUT_MS: u64 = 10_000;
@@ -87,6 +87,10 @@ field! {
 field! {
     #[schemars(with = "String", extend("enum" = ["default", "confirmed"]))]
     ReadConsistency(Consistency) = ConsistencyVisitor
+}
+field! {
+    #[schemars(extend("minimum" = 1, "maximum" = MAX_COPIES))]
+    Copies(u64) = WholeVisitor("copies", MAX_COPIES.into())
 }
 
 impl Optional<Limit> {
