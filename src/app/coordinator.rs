@@ -31,13 +31,13 @@ use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::settings::RequestLimits;
 use crate::app::runtime::tasks::Tasks;
 use crate::app::scans::exports::Exports;
-use crate::app::scans::listing;
+use crate::app::scans::{listing, usage};
 use crate::app::watching::watcher::Watcher;
 use crate::app::write::write_path::{Request, WritePath};
 use crate::domain::layout::{Layout, ShardId};
 use crate::domain::{
-    Access, Content, Eviction, Forgotten, Home, InternalKey, Key, KeyPage, MemberState, NodeId,
-    QuorumSpec, StopCheck, StopCheckMember, StopRisk, Value,
+    Access, Content, Eviction, Forgotten, Home, InternalKey, Key, KeyPage, KeyType, MemberState,
+    NodeId, QuorumSpec, StopCheck, StopCheckMember, StopRisk, UsagePage, UsageScan, Value,
 };
 use crate::ports::{
     Answer, BackupStream, ChangeStream, ChangeWaiter, ClientApi, ClientError, ClusterStatus,
@@ -101,9 +101,10 @@ impl ClientApi for Coordinator {
         let hooks = self.ask_hooks(OpKind::Get, &key, None).await?;
         let mut answer = self.read(key.clone(), options, limits, deadline).await?;
         if answer.value.is_none()
-            && self.shards.is_value(&key, deadline).await == Some(key.is_part())
+            && let Some(found) = self.shards.key_type(&key, deadline).await
+            && (found == KeyType::Value) == key.is_part()
         {
-            return Err(Refusal::WrongType.into());
+            return Err(Refusal::WrongType(Some(found)).into());
         }
         self.note_read(&key, answer.value.is_some());
         if !self.hooks.is_empty() {
@@ -182,9 +183,9 @@ impl ClientApi for Coordinator {
         }
         if found.members.is_empty()
             && found.next.is_none()
-            && self.shards.is_value(&key, deadline).await == Some(true)
+            && self.shards.key_type(&key, deadline).await == Some(KeyType::Value)
         {
-            return Err(Refusal::WrongType.into());
+            return Err(Refusal::WrongType(Some(KeyType::Value)).into());
         }
         self.note_read(&key, !found.members.is_empty());
         Ok(found)
@@ -209,6 +210,11 @@ impl ClientApi for Coordinator {
     async fn count(&self, prefix: Vec<u8>) -> Result<u64, ClientError> {
         self.check_scan()?;
         listing::count(&self.shards, &prefix).await
+    }
+
+    async fn usage(&self, scan: UsageScan) -> Result<UsagePage, ClientError> {
+        self.check_scan()?;
+        usage::usage(&self.shards, scan).await
     }
 
     async fn run(
@@ -348,7 +354,7 @@ impl ClientApi for Coordinator {
     async fn copies(&self, key: Key, options: RequestOptions) -> Result<Vec<KeyCopy>, ClientError> {
         let deadline = self.check_request(&options, &self.live.limits())?;
         self.ask_hooks(OpKind::Get, &key, None).await?;
-        let is_value = self.shards.is_value(&key, deadline).await == Some(true);
+        let is_value = self.shards.key_type(&key, deadline).await == Some(KeyType::Value);
         Ok(self.reader.copies(&key, is_value, deadline).await)
     }
 
@@ -501,8 +507,14 @@ impl Coordinator {
         hooks: Duration,
     ) -> Result<Answer, ClientError> {
         let quorum = options.quorum.unwrap_or_else(|| self.live.limits().write_quorum);
-        let mut answer =
-            self.shards.run(&mut self.request(command, options, quorum, deadline)).await?.answer;
+        let mut request = self.request(command, options, quorum, deadline);
+        let mut result = self.shards.run(&mut request).await;
+        if let Err(ClientError::Refused(Refusal::WrongType(found))) = &mut result
+            && let Command::Write(key, ..) | Command::Increment(key, _) = &request.command
+        {
+            *found = self.shards.key_type(key, deadline).await;
+        }
+        let mut answer = result?.answer;
         answer.wait_times.hooks = hooks;
         Ok(answer)
     }

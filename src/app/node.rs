@@ -44,7 +44,7 @@ use crate::app::runtime::live_settings::LiveSettings;
 use crate::app::runtime::settings::NodeSettings;
 use crate::app::runtime::tasks::Tasks;
 use crate::app::scans::exports::Exports;
-use crate::app::scans::listing;
+use crate::app::scans::{listing, usage};
 use crate::app::watching::feed_cursor::FeedCursor;
 use crate::app::watching::notifier::Notifier;
 use crate::app::write::write_path::{WritePath, WriteState};
@@ -262,6 +262,7 @@ impl Node {
             Box::new(move |key| of_changes.upgrade().iter().for_each(|it| it.note_changed(key)))
         });
         shards.serve_own(Service::Keys, listing::answer);
+        shards.serve_own(Service::Usage, usage::answer);
         shards.serve_own(Service::Watch, FeedCursor::answer);
         let coordinator = Arc::new(Coordinator {
             controller: Controller::new(&shards, &announcer, &parts.consensus),

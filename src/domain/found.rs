@@ -54,7 +54,9 @@ impl ReadTarget {
 }
 
 /// What a key is, from what it holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub enum KeyType {
     /// It has a value. A counter is one.
     Value,
@@ -68,6 +70,20 @@ pub enum KeyType {
     List,
     /// Its members are entries and consumer groups.
     Stream,
+}
+
+impl KeyType {
+    /// Its name in Redis.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Value => "string",
+            Self::Map => "hash",
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+            Self::List => "list",
+            Self::Stream => "stream",
+        }
+    }
 }
 
 /// A value that a reader finds.

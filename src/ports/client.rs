@@ -10,7 +10,7 @@ use super::LayoutApi;
 use crate::domain::layout::{Layout, ShardId};
 use crate::domain::{
     Access, CannotForget, Forgotten, Home, InternalKey, Key, KeyPage, Member, NodeId, QuorumSpec,
-    Record, StopRisk, Timestamp, TraceContext, Value,
+    Record, StopRisk, Timestamp, TraceContext, UsagePage, UsageScan, Value,
 };
 
 use super::{
@@ -74,6 +74,9 @@ pub trait ClientApi: Send + Sync + 'static {
 
     /// The number of keys that a listing with this prefix has. Takes at most ten seconds.
     async fn count(&self, prefix: Vec<u8>) -> Result<u64, ClientError>;
+
+    /// The memory of the next keys of a listing. A node leaves out the keys whose values its policy hides.
+    async fn usage(&self, scan: UsageScan) -> Result<UsagePage, ClientError>;
 
     /// Runs a program at the home node.
     async fn run(

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::domain::{Content, Key, Timestamp};
+use crate::domain::{Content, Key, KeyType, Timestamp};
 
 use super::{Answer, CallerHooks, ExpiryCondition, Packet, Program, Verdict, WaitTimes};
 
@@ -126,11 +126,12 @@ impl CommandResult {
 /// The state of the data does not allow the operation. Nothing was done. Retrying does not help.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The key holds something else than the call is for.
+    /// The key holds something else than the call is for. Its type does not travel between nodes: the coordinator adds it.
     #[error(
-        "the key holds the wrong type for this operation; to change its type, remove the key or overwrite it with a plain value"
+        "the key holds the wrong type for this operation{}; to change its type, remove the key or overwrite it with a plain value",
+        .0.map(|found| format!(": it is a {}", found.as_str())).unwrap_or_default()
     )]
-    WrongType,
+    WrongType(Option<KeyType>),
     /// The value cannot be incremented.
     #[error("the value is not a whole number of 64 bits")]
     NotANumber,
@@ -149,6 +150,11 @@ pub enum Refusal {
 
 impl Refusal {
     /// All of them, in the order of their numbers in messages, from 1.
-    pub const ALL: [Self; 5] =
-        [Self::WrongType, Self::NotANumber, Self::OutOfRange, Self::ConditionFailed, Self::TooLong];
+    pub const ALL: [Self; 5] = [
+        Self::WrongType(None),
+        Self::NotANumber,
+        Self::OutOfRange,
+        Self::ConditionFailed,
+        Self::TooLong,
+    ];
 }

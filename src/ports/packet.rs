@@ -172,7 +172,7 @@ pub enum Service {
     Compare,
     /// Takes note that a member has tombstones.
     Garbage,
-    /// Tells a value from a collection.
+    /// Sends the type of a key.
     KeyType,
     /// Sends the keys that have changed, for the caches of clients.
     StaleKeys,
@@ -190,6 +190,8 @@ pub enum Service {
     Watch,
     /// Sends the data of partitions.
     Export,
+    /// Adds up the memory of keys.
+    Usage,
 }
 
 impl Service {
@@ -208,6 +210,7 @@ impl Service {
         Self::Keys,
         Self::Watch,
         Self::Export,
+        Self::Usage,
     ];
 }
 

@@ -114,7 +114,7 @@ impl From<ClientError> for ApiError {
             ClientError::LogFailed(_) => Code::LogFailed,
             ClientError::Vetoed { .. } => Code::Vetoed,
             ClientError::Refused(refusal) => match refusal {
-                Refusal::WrongType => Code::WrongType,
+                Refusal::WrongType(_) => Code::WrongType,
                 Refusal::NotANumber | Refusal::OutOfRange => Code::NotANumber,
                 Refusal::ConditionFailed => Code::ConditionFailed,
                 Refusal::TooLong => Code::TooLarge,
@@ -183,7 +183,7 @@ mod tests {
             (ClientError::MemoryFull { max_memory: 1 << 30 }, "memory_full"),
             (ClientError::LogFailed("disk".into()), "log_failed"),
             (ClientError::Vetoed { hook: "audit", reason: "no".into() }, "vetoed"),
-            (Refusal::WrongType.into(), "wrong_type"),
+            (Refusal::WrongType(None).into(), "wrong_type"),
             (Refusal::NotANumber.into(), "not_a_number"),
             (Refusal::OutOfRange.into(), "not_a_number"),
             (Refusal::ConditionFailed.into(), "condition_failed"),

@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::ports::OpKind;
+use crate::ports::{Lookups, OpKind};
 
+use super::activity::{NodeActivity, Sampler};
 use super::command_stats::CommandStats;
 use super::connections::Connections;
 use super::errors::Code;
@@ -153,6 +154,7 @@ pub(crate) struct Metrics {
     pub(crate) reply_budget: ReplyBudget,
     pub(crate) connections: Connections,
     pub(crate) slow_log: SlowLog,
+    pub(crate) sampler: Sampler,
     /// Set if the node serves Redis clients.
     pub(crate) commands: OnceLock<Arc<CommandStats>>,
     /// Set if the node makes backups on a schedule.
@@ -174,10 +176,27 @@ pub(crate) struct CallMetrics {
     pub(crate) nanos: AtomicU64,
     /// Requests that exceeded the threshold of the slow log.
     pub(crate) slow: AtomicU64,
+    /// The requests, errors and nanoseconds of HTTP alone.
+    pub(crate) by_http: [AtomicU64; 3],
 }
 
 impl Metrics {
+    /// Counts a request over HTTP.
     pub(crate) fn record(&self, call: ClientCall, outcome: Outcome, took: Duration) {
+        self.record_command(call, outcome, took);
+        if let Some(CallMetrics { by_http: [requests, errors, nanos], .. }) =
+            self.calls.get(call as usize)
+        {
+            requests.fetch_add(1, Ordering::Relaxed);
+            nanos.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(0), Ordering::Relaxed);
+            if outcome != Outcome::Success {
+                errors.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Counts a Redis command.
+    pub(crate) fn record_command(&self, call: ClientCall, outcome: Outcome, took: Duration) {
         let Some(metrics) = self.calls.get(call as usize) else { return };
         if let Some(count) = metrics.outcomes.get(outcome.index()) {
             count.fetch_add(1, Ordering::Relaxed);
@@ -188,6 +207,20 @@ impl Metrics {
         }
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         metrics.nanos.fetch_add(nanos, Ordering::Relaxed);
+    }
+
+    /// What the clients of this node do, without their connections.
+    pub(crate) fn activity(&self, Lookups { hits, misses }: Lookups) -> NodeActivity {
+        let redis = self.commands.get().into_iter().flat_map(|it| it.used());
+        let redis = redis.map(|(name, [calls, nanos, rejected, failed])| {
+            (name.to_owned(), [calls + rejected, rejected + failed, nanos])
+        });
+        let http = ClientCall::ALL.into_iter().zip(&self.calls).filter_map(|(call, of_call)| {
+            let counts = of_call.by_http.each_ref().map(|it| it.load(Ordering::Relaxed));
+            (call != ClientCall::Other && counts != [0; 3])
+                .then(|| (format!("/{}", call.as_str()), counts))
+        });
+        NodeActivity { hits, misses, commands: redis.chain(http).collect(), ..self.sampler.rates() }
     }
 
     /// Counts a request that exceeded the threshold of the slow log.

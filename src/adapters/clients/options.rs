@@ -4,11 +4,13 @@
 //! from memory.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use super::connections::Connections;
+use super::errors::{ApiError, Code};
 use super::metrics::Metrics;
+use super::redis_gateway::RedisGateway;
 use super::reply_budget::ReplyBudget;
 use super::shutdown::Shutdown;
 
@@ -92,6 +94,7 @@ struct Live {
     initial: ClientOptions,
     /// What all servers with these options count together.
     metrics: OnceLock<Arc<Metrics>>,
+    redis_gateway: OnceLock<Weak<dyn RedisGateway>>,
     max_body_bytes: AtomicUsize,
     max_in_flight: AtomicUsize,
     max_pending_bytes: AtomicUsize,
@@ -105,6 +108,7 @@ impl From<ClientOptions> for LiveOptions {
         let live = Self(Arc::new(Live {
             initial,
             metrics: OnceLock::new(),
+            redis_gateway: OnceLock::new(),
             max_body_bytes: AtomicUsize::default(),
             max_in_flight: AtomicUsize::default(),
             max_pending_bytes: AtomicUsize::default(),
@@ -143,6 +147,18 @@ impl LiveOptions {
             })
         };
         Arc::clone(self.0.metrics.get_or_init(begin))
+    }
+
+    /// Only the first call has an effect.
+    pub(crate) fn set_redis_gateway(&self, gateway: Weak<dyn RedisGateway>) {
+        self.0.redis_gateway.get_or_init(|| gateway);
+    }
+
+    /// The Redis server that runs with these options.
+    pub(crate) fn redis_gateway(&self) -> Result<Arc<dyn RedisGateway>, ApiError> {
+        let message = "the node is starting or stopping, or is embedded without a Redis server";
+        let gateway = self.0.redis_gateway.get().and_then(Weak::upgrade);
+        gateway.ok_or_else(|| ApiError::new(Code::NotReady, message))
     }
 
     pub(crate) fn initial(&self) -> &ClientOptions {

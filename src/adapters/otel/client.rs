@@ -125,6 +125,13 @@ impl ClientApi for TracedClient {
         self.api.import(steps, access).await
     }
 
+    async fn usage(
+        &self,
+        scan: crate::domain::UsageScan,
+    ) -> Result<crate::domain::UsagePage, ClientError> {
+        self.api.usage(scan).await
+    }
+
     async fn count(&self, prefix: Vec<u8>) -> Result<u64, ClientError> {
         self.api.count(prefix).await
     }

@@ -18,6 +18,7 @@ mod log_dump;
 mod log_import;
 mod log_repair;
 mod manual;
+mod names;
 mod remote;
 mod secrets;
 mod transfer;

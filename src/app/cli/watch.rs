@@ -17,6 +17,7 @@ use crate::app::daemon::errors::RunError;
 
 use super::ask::{ErrorAnswer, escape_json_control_chars, parse_response};
 use super::command_error::CommandError;
+use super::names::PrefixArgument;
 use super::remote::{ADDR_HELP, Login, address};
 
 /// The node sends something every 15 seconds.
@@ -41,9 +42,8 @@ Exit codes: 0 the output was closed; 1 refused; 2 usage; 5 node unreachable.
 
 See also: docs/commands.md")]
 pub struct WatchArgs {
-    /// Only keys that begin with this.
-    #[arg(default_value = "")]
-    prefix: String,
+    #[command(flatten)]
+    prefix: PrefixArgument,
     /// First print all keys that exist.
     #[arg(long)]
     from_start: bool,
@@ -62,7 +62,7 @@ pub(crate) async fn watch(
 ) -> Result<(), CommandError> {
     let node = args.login.remote(args.addr.as_ref(), "addr", inputs)?;
     let from = if args.from_start { "start" } else { "now" };
-    let prefix = percent_encode(args.prefix.as_bytes(), NON_ALPHANUMERIC);
+    let prefix = percent_encode(&args.prefix.bytes()?, NON_ALPHANUMERIC).to_string();
     let path = format!("/watch?prefix={prefix}&from={from}");
     let mut events = EventReader::default();
     loop {

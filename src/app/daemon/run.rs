@@ -255,16 +255,16 @@ impl Running {
             servers.spawn(http_shutdown.close.clone().run_until_cancelled_owned(running));
         }
         if tcp.is_some() || cluster.is_some() || unix.is_some() {
-            let (api, shutdown) = (Arc::clone(&clients), http_shutdown.clone());
-            let security = credentials.redis_security();
-            let listeners = resp::Listeners { tcp, cluster, unix };
-            let serving =
-                resp::serve(listeners, api, programs, options.clone(), security, shutdown);
-            servers.spawn(report("Redis server", serving, failed.clone()));
             let socket =
                 config.redis_socket.as_ref().map(|path| tracing::field::display(path.display()));
             tracing::info!(addr = bound.map(tracing::field::display), socket, "Redis listening");
         }
+        // Also without listeners, for `POST /redis`.
+        let (api, shutdown) = (Arc::clone(&clients), http_shutdown.clone());
+        let security = credentials.redis_security();
+        let listeners = resp::Listeners { tcp, cluster, unix };
+        let serving = resp::serve(listeners, api, programs, options.clone(), security, shutdown);
+        servers.spawn(report("Redis server", serving, failed.clone()));
         let (entrance, shutdown) = (credentials.http_security(), http_shutdown.clone());
         let serving = http::serve(addresses.http, clients, options, entrance, shutdown);
         servers.spawn(report("HTTP server", serving, failed.clone()));

@@ -93,7 +93,7 @@ impl Shards {
             this.garbage.lock().insert(pressure, Instant::now());
         });
         self.serve_own(Service::KeyType, async |this, _, key: Vec<u8>| {
-            this.is_value_here(&Key::from_stored(&key).ok()?)
+            this.root.replica.key_type(&Key::from_stored(&key).ok()?)
         });
         self.serve_own(Service::Report, async |this, from, version| {
             this.catch_up_layout(from, version).await;
@@ -209,19 +209,19 @@ impl Shards {
         all.reduce(|all, one| all.and(&one)).unwrap_or_default()
     }
 
-    /// Whether a key has a value, and not members. `None` if it does not exist, or no owner says. Cancel safe.
-    pub(crate) async fn is_value(self: &Arc<Self>, key: &Key, deadline: Instant) -> Option<bool> {
+    /// The type of a key. `None` if it does not exist, or no owner says. Cancel safe.
+    pub(crate) async fn key_type(
+        self: &Arc<Self>,
+        key: &Key,
+        deadline: Instant,
+    ) -> Option<KeyType> {
         if self.root.members.serves(key) {
-            return self.is_value_here(key);
+            return self.root.replica.key_type(key);
         }
         let owner = self.home_of(self.layout().shard_of_key(key))?;
         let patience =
             deadline.saturating_duration_since(Instant::now()).min(self.root.role.timeout / 4);
         Box::pin(self.call(owner, Service::KeyType, &key.stored(), patience)).await?
-    }
-
-    fn is_value_here(&self, key: &Key) -> Option<bool> {
-        self.root.replica.key_type(key).map(|it| it == KeyType::Value)
     }
 
     /// See [`ReplicaApi::receive`](crate::ports::ReplicaApi::receive).

@@ -64,7 +64,7 @@ pub(crate) async fn list(shards: &Arc<Shards>, listing: Listing) -> Result<KeyPa
 }
 
 /// The neighbours of a partition in its shard, from it on, and the place behind them.
-fn run_from(shards: &Shards, first: Partition) -> (PartitionSet, Option<Cursor>) {
+pub(super) fn run_from(shards: &Shards, first: Partition) -> (PartitionSet, Option<Cursor>) {
     let layout = shards.layout();
     let shard = layout.shards().values().find(|it| it.partitions.contains(first));
     let own = shard.map(|it| it.partitions.clone()).unwrap_or_default();

@@ -317,7 +317,7 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
             Some(KeyType::Value) => !cell.is_part(),
             Some(found) => cell.is_part() && members.is_none_or(|members| members == found),
         };
-        if is_right { Ok(()) } else { Err(Refusal::WrongType) }
+        if is_right { Ok(()) } else { Err(Refusal::WrongType(None)) }
     }
 
     /// Fails unless something `fits` beside so many bytes of live data.

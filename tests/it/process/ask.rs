@@ -201,3 +201,31 @@ fn the_commands_of_the_documents_do_what_they_say() {
         }
     }
 }
+
+#[test]
+fn any_key_is_listed_on_one_line_and_taken_back_in_that_form() {
+    let node = Setup::new().start_ready();
+    let (at, key) = (node.http(), r#""a\n\x00\xff""#);
+    said(at, &["set", "--quoted", key, "v"]);
+    assert_eq!(node.client().ask("GET", "/values/a%0A%00%FF").body, "v");
+    assert_eq!(said(at, &["keys", "a\n"]), format!("{key}\n"));
+    refused(&ask(at, &["del", key]), 3, &["no such key"]);
+    refused(&ask(at, &["del", "--quoted", "\"a"]), 2, &["invalid quoted name"]);
+    assert_eq!(said(at, &["del", "--quoted", key]), "removed\n");
+}
+
+#[test]
+fn lists_and_sorted_sets_are_printed_in_their_order_and_a_wrong_type_is_named() {
+    let node = Setup::new().start_ready();
+    let at = node.http();
+    let commands = serde_json::json!({"commands": [
+        ["ZADD", "z", "10", "a", "9", "c", "9", "b", "-inf", "d"], ["LPUSH", "l", "a", "b\nc"], ["SET", "s", "v"],
+    ]});
+    node.client().call("POST", "/redis", &commands).succeeded();
+    assert_eq!(said(at, &["members", "z"]), "d\t-inf\nb\t9\nc\t9\na\t10\n");
+    assert_eq!(said(at, &["members", "l"]), "\"b\\nc\"\na\n");
+    refused(&ask(at, &["get", "z"]), 1, &["wrong_type", "it is a zset"]);
+    refused(&ask(at, &["incr", "l"]), 1, &["it is a list"]);
+    refused(&ask(at, &["set", "s", "--member", "m"]), 1, &["it is a string"]);
+    refused(&ask(at, &["members", "s"]), 1, &["it is a string"]);
+}

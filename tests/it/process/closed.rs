@@ -38,7 +38,7 @@ enum For {
 }
 
 /// Each call with a body, who may make it (docs/security.md), and what it answers to those.
-const CALLS: [(&str, &str, &str, For, u16); 32] = [
+const CALLS: [(&str, &str, &str, For, u16); 38] = [
     ("GET", "/healthz", "", For::Everybody, 200),
     ("GET", "/readyz", "", For::Everybody, 200),
     ("GET", "/openapi.json", "", For::Everybody, 200),
@@ -60,6 +60,13 @@ const CALLS: [(&str, &str, &str, For, u16); 32] = [
     ("POST", "/count", "{}", For::Readers, 200),
     ("GET", "/watch", "", For::Readers, 200),
     ("POST", "/copies", r#"{"key":"k"}"#, For::Readers, 200),
+    ("POST", "/redis", r#"{"commands":[["GET","k"]]}"#, For::Readers, 200),
+    ("GET", "/redis/commands", "", For::Readers, 200),
+    // It names no channel.
+    ("GET", "/subscribe", "", For::Readers, 400),
+    ("POST", "/usage", "{}", For::Readers, 200),
+    ("GET", "/activity", "", For::Readers, 200),
+    ("GET", "/history", "", For::Readers, 200),
     ("POST", "/export", "{}", For::Readers, 200),
     ("POST", "/import", "a header without a step.", For::Writers, 200),
     ("GET", "/slow-requests", "", For::Readers, 200),

@@ -383,7 +383,7 @@ fn the_cluster_page_has_the_promised_shape() {
     let reply = client.ask("GET", "/cluster");
     assert_eq!(
         reply.shape(),
-        "{status,cluster,node{id,grpc_addr,http_addr,state,home,version,keys,memory_bytes},members[],keys,tombstones,digest,horizon,term}"
+        "{status,cluster,node{id,grpc_addr,http_addr,state,home,home_partitions,redis_addr,version,keys,memory_bytes},members[],keys,tombstones,digest,horizon,term}"
     );
     let cluster = reply.json();
     assert_eq!(cluster["status"], "success");
@@ -395,7 +395,7 @@ fn the_cluster_page_has_the_promised_shape() {
     assert_eq!(
         client.ask("GET", "/cluster").shape(),
         "{status,cluster,node{id,grpc_addr,http_addr,state,home,version,keys,memory_bytes},\
-         members[{id,grpc_addr,http_addr,state,home,hints,in_sync,clock_offset_ms,last_heard_ms,lag_ms,version,keys,memory_bytes}],keys,tombstones,digest,horizon,term}"
+         members[{id,grpc_addr,http_addr,state,home,home_partitions,redis_addr,hints,in_sync,clock_offset_ms,last_heard_ms,lag_ms,version,keys,memory_bytes}],keys,tombstones,digest,horizon,term}"
     );
 }
 

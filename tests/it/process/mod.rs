@@ -84,6 +84,7 @@ pub(super) mod redis_client;
 mod redis_events;
 mod redis_limits;
 pub(super) mod redis_load;
+mod redis_over_http;
 mod redis_permissions;
 mod redis_shards;
 mod redis_tools;

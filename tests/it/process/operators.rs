@@ -47,6 +47,9 @@ fn a_dead_member_is_forgotten_and_joins_anew_if_it_comes_back() {
     nodes[2].kill9();
     wait_state(&nodes[0], &nodes[2], "down");
     assert_eq!(nodes[0].client().add_to("k", "v", "all").quorum(), (3, 2));
+    let [at, gone] = [0, 2].map(|it| nodes[it].http().to_string());
+    let said = nodes[0].setup().run_command(["forget", &gone, "--addr", &at]);
+    assert_eq!(said.stdout, "The member is forgotten.\n");
     for _ in 0..2 {
         let reply = forget(&nodes[0], dead.as_str()).succeeded();
         assert_eq!(reply.shape(), "{status,message}");

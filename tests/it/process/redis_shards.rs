@@ -68,6 +68,7 @@ fn redis_clients_use_a_partitioned_cluster_through_any_node() {
         is(layout["settled"] == true && owners.count() == 4, &layout)
     });
     let (mut client, mut other) = (connect(&nodes[0]), connect(&nodes[1]));
+    super::redis_over_http::check_partitioned(&nodes);
     check_slots(&mut client);
     check_pipelines(&mut client, &mut other);
     check_cluster_port(&nodes);

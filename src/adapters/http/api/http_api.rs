@@ -123,6 +123,7 @@ impl HttpApi {
         let request =
             DataRequest::parse(call, &head, &bytes)?.within(SizeLimits::of(&head.headers))?;
         client.check_key(found.key.insert(request.key.clone()))?;
+        self.metrics.sampler.note(&client, || vec![request.key.clone()]);
         Ok((request, (slot, room)))
     }
 
@@ -168,7 +169,7 @@ impl HttpApi {
     }
 
     /// Counts a long response towards `max_reply_memory` until it is sent. Without room, a read is refused.
-    fn reserve(
+    pub(super) fn reserve(
         &self,
         call: ClientCall,
         mut response: Response<ResponseBody>,

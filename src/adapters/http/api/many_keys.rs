@@ -46,6 +46,7 @@ pub(super) async fn batch(call: Call) -> Reply {
         let requests = parse_batch(&bytes, SizeLimits::of(&call.head.headers))?;
         for request in &requests {
             call.client.check_key(&request.key)?;
+            call.http.metrics.sampler.note(&call.client, || vec![request.key.clone()]);
             if request.action != Action::Get {
                 call.client.check_role(Role::Write)?;
             }
@@ -138,6 +139,7 @@ pub(super) async fn members(call: Call) -> Reply {
         SizeLimits::of(&call.head.headers).check(&listing.key)?;
         call.client.check_key(&listing.key)?;
         let key = listing.key.clone();
+        call.http.metrics.sampler.note(&call.client, || vec![key.clone()]);
         let page = call.http.api.members(listing, options).await?;
         Ok((outcome(page.answer.verdict), render::members(&key, &page)))
     };

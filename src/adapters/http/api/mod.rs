@@ -4,6 +4,7 @@
 mod call;
 mod data_request;
 mod events;
+mod history;
 mod http_api;
 mod inspect;
 mod layout;
@@ -11,8 +12,10 @@ mod many_keys;
 mod openapi;
 mod operators;
 mod raw_values;
+mod redis;
 mod route;
 mod routes;
 pub(crate) mod service;
 mod transfer;
+mod usage;
 mod watch;

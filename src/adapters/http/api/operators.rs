@@ -36,7 +36,11 @@ pub(super) async fn readiness(call: Call) -> Reply {
 }
 
 pub(super) async fn cluster(call: Call) -> Reply {
-    Ok(success(&Cluster::of(&call.http.api.cluster(), call.http.api.layout().copies)))
+    let redis_addrs = match call.http.options.redis_gateway() {
+        Ok(gateway) => gateway.addresses().await,
+        Err(_) => std::collections::BTreeMap::new(),
+    };
+    Ok(success(&Cluster::of(&call.http.api.cluster(), call.http.api.as_ref(), &redis_addrs)))
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -28,7 +28,9 @@ use super::call::{Call, Reply};
 use super::data_request::DataCall;
 use super::raw_values::VALUES_PATH;
 use super::route::{Content, OBJECT, Route, Target, json};
-use super::{inspect, layout, many_keys, openapi, operators, transfer, watch};
+use super::{
+    history, inspect, layout, many_keys, openapi, operators, redis, transfer, usage, watch,
+};
 
 const BYTES: Content = (render::BINARY, |_| Schema::default());
 const EVENTS: Content = ("text/event-stream", String::json_schema);
@@ -131,6 +133,33 @@ pub(super) fn routes() -> Vec<Route> {
             .named("copies", "What each member holds of a key")
             .takes(json::<fields::CopiesRequest>())
             .returns(json::<Success<inspect::Copies>>(), READ_ERRORS),
+        Route::new(Method::POST, "/redis", READ, redis::run)
+            .named("redis", "Runs Redis commands, as far as the token allows them")
+            .takes(json::<redis::RedisRequest>())
+            .returns(json::<Success<redis::RedisAnswer>>(), &[NotReady]),
+        Route::new(Method::GET, "/redis/commands", READ, redis::help)
+            .named("redisCommands", "Help for the Redis commands")
+            .returns(json::<Success<redis::RedisCommands>>(), &[NotReady]),
+        Route::new(Method::GET, "/subscribe", READ, redis::subscribe)
+            .named("subscribe", "The messages of pub/sub channels, as server-sent events")
+            .query("channel", Vec::<String>::json_schema)
+            .query("pattern", Vec::<String>::json_schema)
+            .query("shard_channel", Vec::<String>::json_schema)
+            .returns(EVENTS, &[BadRequest, Overloaded, NotReady]),
+        Route::new(Method::POST, "/usage", READ, usage::usage)
+            .named("usage", "Memory by prefix and by type, and the largest keys, page by page")
+            .may_take(json::<usage::UsageRequest>())
+            .returns(json::<Success<usage::Usage>>(), &[NotReady, ShuttingDown]),
+        Route::new(Method::GET, "/activity", READ, usage::activity)
+            .named("activity", "The commands, hot keys and clients of the cluster")
+            .returns(json::<Success<usage::Activity>>(), &[Overloaded, NotReady]),
+        Route::new(Method::GET, "/history", READ, history::history)
+            .named("history", "The last hour of the cluster, for charts")
+            .query(
+                "since",
+                |_| json_schema!({ "type": "integer", "minimum": i64::MIN, "maximum": i64::MAX }),
+            )
+            .returns(json::<Success<history::History>>(), &[BadRequest, Overloaded, NotReady]),
         Route::new(Method::GET, "/nodes", READ, operators::nodes)
             .named("nodes", "The other live members")
             .returns(json::<Success<operators::Nodes>>(), &[Overloaded]),

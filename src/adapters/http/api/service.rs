@@ -715,9 +715,9 @@ mod tests {
             concat!(
                 r#"{"status":"success","cluster":"lally","#,
                 r#""node":{"id":"0000000000000001","grpc_addr":"10.0.0.1:50071","#,
-                r#""http_addr":"10.0.0.1:3000","state":"alive","home":false,"version":"1.2.3","keys":10,"memory_bytes":2000},"#,
+                r#""http_addr":"10.0.0.1:3000","state":"alive","home":false,"home_partitions":0,"redis_addr":null,"version":"1.2.3","keys":10,"memory_bytes":2000},"#,
                 r#""members":[{"id":"0000000000000002","grpc_addr":"10.0.0.2:50071","#,
-                r#""http_addr":"10.0.0.2:3000","state":"suspect","home":true,"hints":7,"in_sync":false,"clock_offset_ms":-1500,"#,
+                r#""http_addr":"10.0.0.2:3000","state":"suspect","home":true,"home_partitions":4096,"redis_addr":null,"hints":7,"in_sync":false,"clock_offset_ms":-1500,"#,
                 r#""last_heard_ms":700,"lag_ms":9500,"version":null,"keys":null,"memory_bytes":null}],"#,
                 r#""keys":10,"tombstones":2,"digest":"0000000000000000","#,
                 r#""horizon":"1970-01-01T00:00:01.500000000Z","term":3}"#

@@ -64,7 +64,7 @@ fn parse(head: &Parts) -> Result<Watch, ApiError> {
     Ok(watch)
 }
 
-fn parameters(uri: &Uri) -> impl Iterator<Item = (&str, &str)> {
+pub(super) fn parameters(uri: &Uri) -> impl Iterator<Item = (&str, &str)> {
     let parts = uri.query().unwrap_or_default().split('&').filter(|part| !part.is_empty());
     parts.map(|part| part.split_once('=').unwrap_or((part, "")))
 }

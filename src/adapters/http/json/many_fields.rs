@@ -19,7 +19,7 @@ use super::option_fields::{Limit, Optional, Quorum, Timeout, options};
 const MAX_OPERATIONS: usize = 1_000;
 
 /// Whole numbers below 2^48.
-const CURSOR_PATTERN: &str = "^([0-9]{1,14}|[0-1][0-9]{14}|2[0-7][0-9]{13}|280[0-9]{12}|281[0-3][0-9]{11}\
+pub(crate) const CURSOR_PATTERN: &str = "^([0-9]{1,14}|[0-1][0-9]{14}|2[0-7][0-9]{13}|280[0-9]{12}|281[0-3][0-9]{11}\
     |2814[0-6][0-9]{10}|28147[0-3][0-9]{9}|281474[0-8][0-9]{8}|2814749[0-6][0-9]{7}\
     |28147497[0-5][0-9]{6}|281474976[0-6][0-9]{5}|28147497670[0-9]{4}\
     |281474976710[0-5][0-9]{2}|2814749767106[0-4][0-9]|28147497671065[0-4]|281474976710655)$";
@@ -82,7 +82,7 @@ pub(crate) fn parse_export(body: &[u8]) -> Result<(Vec<u8>, Format), ApiError> {
 }
 
 /// Every field is optional, so the body is, too.
-fn or_empty(body: &[u8]) -> &[u8] {
+pub(crate) fn or_empty(body: &[u8]) -> &[u8] {
     if body.is_empty() { b"{}" } else { body }
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod layout;
 pub(crate) mod many_fields;
 pub(crate) mod option_fields;
 pub(crate) mod pieces;
+pub(crate) mod redis_replies;
 pub(crate) mod render;
 pub(crate) mod render_cluster;
 pub(crate) mod split_body;

@@ -1,10 +1,12 @@
 //! `Cluster`: the response to `/cluster`.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::domain::{Member, MemberState};
-use crate::ports::ClusterStatus;
+use crate::domain::{Member, MemberState, NodeId};
+use crate::ports::{ClientApi, ClusterStatus};
 
 use super::render::{Id, Time};
 
@@ -42,6 +44,10 @@ struct Node<'a> {
     #[schemars(extend("enum" = STATES.map(state_name)))]
     state: &'static str,
     home: bool,
+    /// Of how many of the 4,096 partitions it is the home node.
+    home_partitions: usize,
+    /// Where Redis clients reach it, if it has a Redis port and has told this node.
+    redis_addr: Option<&'a str>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -69,14 +75,28 @@ struct OtherNode<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// `copies` is 0 unless the cluster is partitioned.
-    pub(crate) fn of(status: &'a ClusterStatus, copies: usize) -> Self {
+    pub(crate) fn of(
+        status: &'a ClusterStatus,
+        api: &dyn ClientApi,
+        redis_addrs: &'a BTreeMap<NodeId, String>,
+    ) -> Self {
+        let (layout, mut homes) = (api.layout(), BTreeMap::<_, usize>::new());
+        for (id, shard) in layout.shards() {
+            let home = if layout.is_partitioned() {
+                api.home_of(*id)
+            } else {
+                status.home.map(|it| it.node)
+            };
+            *homes.entry(home).or_default() += shard.partitions.len();
+        }
         let node = |member: &'a Member, state| Node {
             id: Id(member.id),
             grpc_addr: &member.grpc_addr,
             http_addr: &member.http_addr,
             state: state_name(state),
             home: status.home.is_some_and(|home| home.node == member.id),
+            home_partitions: homes.get(&Some(member.id)).copied().unwrap_or(0),
+            redis_addr: redis_addrs.get(&member.id).map(String::as_str),
         };
         let members = status.members.iter().map(|other| OtherNode {
             node: node(&other.member, other.state),
@@ -104,7 +124,7 @@ impl<'a> Cluster<'a> {
             digest: status.digest.to_string(),
             horizon: status.horizon.map(Time),
             term: status.term,
-            copies: (copies > 0).then_some(copies),
+            copies: layout.is_partitioned().then_some(layout.copies),
         }
     }
 }

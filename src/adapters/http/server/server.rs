@@ -392,6 +392,13 @@ mod tests {
             Ok(None)
         }
 
+        async fn usage(
+            &self,
+            _: crate::domain::UsageScan,
+        ) -> Result<crate::domain::UsagePage, crate::ports::ClientError> {
+            Err(crate::ports::ClientError::ShuttingDown)
+        }
+
         async fn count(&self, _: Vec<u8>) -> Result<u64, crate::ports::ClientError> {
             Err(crate::ports::ClientError::ShuttingDown)
         }

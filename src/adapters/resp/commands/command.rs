@@ -186,6 +186,8 @@ pub(crate) struct Command {
     pub(crate) run: Run,
     /// The section of the documentation.
     pub(crate) group: &'static str,
+    /// What follows its name, for help. Words in capitals are keywords.
+    pub(crate) arguments: &'static str,
     pub(crate) summary: &'static str,
 }
 

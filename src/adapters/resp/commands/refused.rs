@@ -36,6 +36,7 @@ pub(crate) static REFUSED_COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
             keys: Keys::NONE,
             run,
             group,
+            arguments: "",
             summary: "",
         };
         names.split(' ').map(command)

@@ -330,11 +330,6 @@ pub(crate) fn add_float_text(
 pub(crate) const fn type_name(found: Option<KeyType>) -> &'static str {
     match found {
         None => "none",
-        Some(KeyType::Value) => "string",
-        Some(KeyType::Map) => "hash",
-        Some(KeyType::Set) => "set",
-        Some(KeyType::SortedSet) => "zset",
-        Some(KeyType::List) => "list",
-        Some(KeyType::Stream) => "stream",
+        Some(found) => found.as_str(),
     }
 }

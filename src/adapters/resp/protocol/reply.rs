@@ -81,7 +81,7 @@ impl From<NoRoom> for CommandError {
 impl From<Refusal> for CommandError {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            Refusal::WrongType => Self::WRONG_TYPE,
+            Refusal::WrongType(_) => Self::WRONG_TYPE,
             Refusal::NotANumber => Self::NOT_AN_INTEGER,
             Refusal::OutOfRange => Self::new("ERR increment or decrement would overflow"),
             Refusal::ConditionFailed | Refusal::TooLong => format!("ERR {refusal}").into(),

@@ -31,7 +31,7 @@ use super::session::{Flow, NO_PENDING_BYTES, Queued, ReplyMode, SENT_BYTES, Sess
 use super::waiting::{End, UNBLOCKED, blocking_timeout, with_last};
 
 /// How many commands are carried out together. No further one is added once they have this many bytes.
-const MAX_COMMANDS: usize = 1_000;
+pub(super) const MAX_COMMANDS: usize = 1_000;
 const MAX_COMMAND_BYTES: usize = 1 << 20;
 
 /// After commands of this length, other clients go first. So a long pipeline does not hold them up.
@@ -474,7 +474,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 }
 
 /// How long a blocking command may wait.
-fn timeout_of(command: &Command, arguments: &[&[u8]]) -> Result<Option<Duration>, CommandError> {
+pub(super) fn timeout_of(
+    command: &Command,
+    arguments: &[&[u8]],
+) -> Result<Option<Duration>, CommandError> {
     check_arity(command, arguments.len()).and_then(|()| blocking_timeout(command, arguments))
 }
 

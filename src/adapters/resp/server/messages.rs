@@ -70,6 +70,11 @@ pub(crate) struct Message {
 }
 
 impl Message {
+    /// Whether a subscriber with this access gets it.
+    pub(crate) fn is_for(&self, access: &Access) -> bool {
+        access.covers_name(self.subject()) || self.channel == SWITCH_MASTER
+    }
+
     /// The name that a token has to cover: the key of a keyspace event, or else the channel.
     fn subject(&self) -> &[u8] {
         if self.channel.starts_with(b"__keyevent@") {
@@ -107,9 +112,7 @@ impl Delivery {
                 reply.simple(&String::from_utf8_lossy(text));
             }
             _ if !reply.is_resp3 && !is_subscribed => {}
-            Self::Message(pattern, message)
-                if access.covers_name(message.subject()) || message.channel == SWITCH_MASTER =>
-            {
+            Self::Message(pattern, message) if message.is_for(access) => {
                 if let Some(pattern) = pattern {
                     reply.push(4);
                     reply.short_bulk("pmessage");

@@ -8,6 +8,7 @@ mod clients;
 mod cluster_port;
 mod config;
 mod connection;
+mod gateway;
 mod info;
 mod inspection;
 mod listings;

@@ -153,7 +153,7 @@ impl Programs for RedisPrograms {
                 });
                 encode_texts(&reached.collect::<Vec<_>>())
             }
-            _ => Bytes::new(),
+            _ => self.0.figures.get().and_then(|answer| answer(question)).unwrap_or_default(),
         }
     }
 

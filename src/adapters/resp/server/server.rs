@@ -21,6 +21,7 @@ use crate::adapters::clients::shutdown::Shutdown;
 use crate::ports::{Authenticator, ClientApi};
 
 use super::connection::serve_connection;
+use super::gateway::Gateway;
 use super::programs::RedisPrograms;
 use super::session::{Services, Session};
 use super::unix_socket::UnixSocket;
@@ -58,6 +59,8 @@ impl RedisSecurity {
 /// Serves clients of Redis on these listeners until [`Shutdown::stop`]. Then new connections are refused, and open ones are closed
 /// after the commands that have arrived, for at most [`ClientOptions::drain`](crate::adapters::http::ClientOptions::drain).
 ///
+/// It also runs the Redis commands of an HTTP server with the same `options`, even without listeners.
+///
 /// `programs` must be those that the node runs. Cancel safety: dropping the future closes the listener and every connection.
 ///
 /// # Errors
@@ -89,6 +92,7 @@ pub async fn serve(
         socket: unix.as_ref().map(|it| it.path.display().to_string()).unwrap_or_default(),
         since: Instant::now(),
     });
+    let gateway = Gateway::start(&services, shutdown.close.clone());
     let connections = TaskTracker::new();
     let accepting = async {
         loop {
@@ -137,6 +141,7 @@ pub async fn serve(
         () = services.shared.keep_reporting(services.api.as_ref()) => {}
         () = services.keep_announcing() => {}
         () = &mut forwarding => {}
+        () = gateway.keep_recording() => {}
         () = services.shared.stats.keep_sampling(services.api.as_ref()) => {}
         never = outgoing.watch() => match never {},
     }

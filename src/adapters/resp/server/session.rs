@@ -51,6 +51,9 @@ const CHECKED_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// For so long after the start, commands wait for the node. Most clients give up on a reply after three seconds or more.
 const START_WAIT: Duration = Duration::from_millis(2_500);
 
+/// How many keys of one command count as hot keys.
+const SAMPLED_KEYS: usize = 100;
+
 /// What all connections of a server use.
 pub(crate) struct Services {
     pub(crate) api: Arc<dyn ClientApi>,
@@ -403,10 +406,18 @@ impl Session {
         let (took, stats, mut last) = (begun.elapsed(), &shared.stats.commands, None);
         let each = took / u32::try_from(done).unwrap_or(u32::MAX).max(1);
         for (place, (command, range)) in batch.commands.iter().take(done).enumerate() {
-            metrics.record(command.call(), outcome(place), each);
+            metrics.record_command(command.call(), outcome(place), each);
             let error = report.errors.get(&place).map(String::as_str);
             if let Some(error) = error {
                 stats.record_error(error);
+            }
+            if let Some(client) = &self.client {
+                metrics.sampler.note(client, || {
+                    // The token may not cover the keys of a command that has failed.
+                    let arguments: Vec<_> = batch.arguments_of(range).collect();
+                    let names = command.keys.of(&arguments).into_iter().filter(|_| error.is_none());
+                    names.take(SAMPLED_KEYS).flat_map(|name| self.key(name)).collect()
+                });
             }
             if let Some(counts) = stats.of(command.name, batch.arguments_of(range).nth(1)) {
                 counts.record(each, error, !self.is_waiting);
@@ -459,7 +470,11 @@ impl Session {
         }
         match &result {
             Ok(_) if runs_here => {
-                self.services.metrics.record(ClientCall::Other, Outcome::Success, begun.elapsed());
+                self.services.metrics.record_command(
+                    ClientCall::Other,
+                    Outcome::Success,
+                    begun.elapsed(),
+                );
             }
             Ok(_) => {}
             Err(error) => self.refuse(error, begun),
@@ -490,7 +505,7 @@ impl Session {
         self.reply.error(error);
         self.services.shared.stats.commands.record_error(&error.0);
         let outcome = Outcome::Refused(error.code());
-        self.services.metrics.record(ClientCall::Other, outcome, begun.elapsed());
+        self.services.metrics.record_command(ClientCall::Other, outcome, begun.elapsed());
     }
 
     async fn handle_known(

@@ -121,7 +121,7 @@ impl Session {
         Ok(Flow::Continue)
     }
 
-    fn select(&mut self, db: u32) {
+    pub(super) fn select(&mut self, db: u32) {
         self.db = db;
         self.info.db.store(db, Ordering::Relaxed);
     }

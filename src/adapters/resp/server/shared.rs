@@ -4,6 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -29,6 +30,8 @@ const KNOWN_IMPORTS: usize = 64;
 /// So few subscriptions are always sent as a whole.
 const FEW: usize = 32;
 
+type Answerer = dyn Fn(&Bytes) -> Option<Bytes> + Send + Sync;
+
 pub(crate) struct Shared {
     /// Tells this process from the other nodes.
     pub(crate) id: u64,
@@ -47,6 +50,8 @@ pub(crate) struct Shared {
     pub(crate) reply_budget: ReplyBudget,
     pub(super) trackers: Trackers,
     pub(crate) stats: ServerStats,
+    /// Answers the questions for the activity and the history of this node, while its server runs.
+    pub(crate) figures: OnceLock<Box<Answerer>>,
 }
 
 impl Shared {
@@ -66,6 +71,7 @@ impl Shared {
             reply_budget: options.reply_budget().clone(),
             trackers: Trackers::default(),
             stats,
+            figures: OnceLock::new(),
         }
     }
 

@@ -6,6 +6,7 @@ use std::fmt::Write;
 use serde_json::json;
 
 use crate::adapters::entry_json::{JsonBytes, JsonValue};
+use crate::app::cli::names;
 use crate::ports::OpKind;
 
 use super::answers::{
@@ -57,25 +58,18 @@ pub(crate) fn data(call: OpKind, answer: &DataAnswer, is_terminal: bool) -> Cow<
 }
 
 /// A line for a member. The position of an element of a list is left out: it is binary, and only gives the order.
-pub(crate) fn member(answer: &MemberAnswer, as_json: bool, is_terminal: bool) -> Vec<u8> {
-    let mut line = if as_json {
+pub(crate) fn member(answer: &MemberAnswer, as_json: bool, is_terminal: bool) -> String {
+    if as_json {
         let json = json!(answer).to_string();
-        if is_terminal { escape_json_control_chars(&json).into_owned() } else { json }.into_bytes()
-    } else {
-        let line = match &answer.value {
-            None => answer.member.as_bytes().to_vec(),
-            Some(JsonValue::Element(element)) => element.as_bytes().to_vec(),
-            Some(value @ JsonValue::Stream(_)) => value.to_bytes().into_owned(),
-            Some(value) => [answer.member.as_bytes(), b"\t", &value.to_bytes()].concat(),
-        };
-        if is_terminal {
-            escape_control_chars(&String::from_utf8_lossy(&line)).into_owned().into_bytes()
-        } else {
-            line
-        }
-    };
-    line.push(b'\n');
-    line
+        return if is_terminal { escape_json_control_chars(&json).into_owned() } else { json };
+    }
+    let name = names::shown(answer.member.as_bytes());
+    match &answer.value {
+        None => name.into(),
+        Some(JsonValue::Element(element)) => names::shown(element.as_bytes()).into(),
+        Some(value @ JsonValue::Stream(_)) => names::shown(&value.to_bytes()).into(),
+        Some(value) => format!("{name}\t{}", names::shown(&value.to_bytes())),
+    }
 }
 
 /// Escapes characters that could control a terminal, except line breaks and tabs.

@@ -1,11 +1,13 @@
 //! `Question`: the arguments of the commands that ask a running node.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
 use crate::adapters::config::parse_duration;
+use crate::app::cli::names::{KeyArgument, PrefixArgument};
 use crate::app::cli::remote::{ADDR_HELP, Login, address};
 use crate::domain::QuorumSpec;
 
@@ -32,11 +34,11 @@ Examples:
 
 {CODES}"))]
     Get {
-        /// The key.
-        key: String,
+        #[command(flatten)]
+        key: KeyArgument,
         /// Print the value of this member. For a set, exit code 0 means that the member exists.
         #[arg(long, value_name = "NAME")]
-        member: Option<String>,
+        member: Option<OsString>,
         #[command(flatten)]
         options: DataOptions,
         /// Have a majority confirm the value, so that no later confirmed read returns an older one.
@@ -59,15 +61,16 @@ Examples:
   lally add admins --member ada
 
 {CODES}"))]
+    #[command(visible_alias = "set")]
     Add {
-        /// The key.
-        key: String,
+        #[command(flatten)]
+        key: KeyArgument,
         /// The value. With -, or with neither a value nor --member, it is read from standard input.
         #[arg(allow_negative_numbers = true)]
-        value: Option<String>,
+        value: Option<OsString>,
         /// Set this field of a map. Without a value, add this element to a set.
         #[arg(long, value_name = "NAME")]
-        member: Option<String>,
+        member: Option<OsString>,
         /// Read the value from this file. It may have any content.
         #[arg(long, value_name = "PATH", conflicts_with = "value")]
         file: Option<PathBuf>,
@@ -89,12 +92,13 @@ Examples:
   lally remove admins --member ada
 
 {CODES}"))]
+    #[command(visible_alias = "del")]
     Remove {
-        /// The key.
-        key: String,
+        #[command(flatten)]
+        key: KeyArgument,
         /// Remove only this member.
         #[arg(long, value_name = "NAME")]
-        member: Option<String>,
+        member: Option<OsString>,
         #[command(flatten)]
         options: DataOptions,
         #[command(flatten)]
@@ -113,23 +117,24 @@ Examples:
 {CODES}"))]
     #[command(visible_alias = "incr")]
     Increment {
-        /// The key.
-        key: String,
+        #[command(flatten)]
+        key: KeyArgument,
         /// What to add.
         #[arg(default_value = "1", allow_negative_numbers = true)]
         by: i64,
         /// Add to this member.
         #[arg(long, value_name = "NAME")]
-        member: Option<String>,
+        member: Option<OsString>,
         #[command(flatten)]
         options: DataOptions,
         #[command(flatten)]
         node: AskedNode,
     },
-    /// Lists the members of a map or set, one per line, in the order of their bytes.
+    /// Lists the members of a map, set, sorted set, list or stream, one per line.
     #[command(after_help = format!("\
-The value or score of a member follows its name, after a tab. A list is printed in order, one \
-element per line. With --json, each line is an object with \
+The value or score of a member follows its name, after a tab. A list is printed in its order, \
+a sorted set by score, and a map or set by name. What is not plain text on one line is printed in \
+double quotes, with escapes. With --json, each line is an object with \
 \"member\" and \"value\".
 
 Examples:
@@ -138,8 +143,8 @@ Examples:
 
 {CODES}"))]
     Members {
-        /// The key.
-        key: String,
+        #[command(flatten)]
+        key: KeyArgument,
         #[command(flatten)]
         options: DataOptions,
         #[command(flatten)]
@@ -153,8 +158,8 @@ Examples:
 
 {CODES}"))]
     Expire {
-        /// The key.
-        key: String,
+        #[command(flatten)]
+        key: KeyArgument,
         /// A duration such as 30m, or never.
         #[arg(value_name = "TTL", value_parser = ttl)]
         ttl: Ttl,
@@ -165,7 +170,8 @@ Examples:
     },
     /// Lists keys, one per line, in no particular order.
     #[command(after_help = format!("\
-With --json, each line is a key in JSON.
+A key that is not plain text on one line is printed in double quotes, with escapes. Other commands \
+take it in that form with --quoted. With --json, each line is a key in JSON.
 
 Examples:
   lally keys
@@ -173,18 +179,16 @@ Examples:
 
 {NODE_CODES}"))]
     Keys {
-        /// Only keys that begin with this.
-        #[arg(default_value = "")]
-        prefix: String,
+        #[command(flatten)]
+        prefix: PrefixArgument,
         #[command(flatten)]
         node: AskedNode,
     },
     /// Counts keys.
     #[command(after_help = format!("Examples:\n  lally count user:\n\n{NODE_CODES}"))]
     Count {
-        /// Only keys that begin with this.
-        #[arg(default_value = "")]
-        prefix: String,
+        #[command(flatten)]
+        prefix: PrefixArgument,
         #[command(flatten)]
         node: AskedNode,
     },
@@ -197,8 +201,8 @@ Examples:
 
 {NODE_CODES}"))]
     Copies {
-        /// The key.
-        key: String,
+        #[command(flatten)]
+        key: KeyArgument,
         #[command(flatten)]
         node: AskedNode,
     },
@@ -229,6 +233,21 @@ Examples:
         /// The id or an address of the next home node, as `lally cluster` shows them. Default: any other member.
         #[arg(value_name = "NODE")]
         to: Option<String>,
+        #[command(flatten)]
+        node: AskedNode,
+    },
+    /// Removes a member that is down and will never come back.
+    #[command(after_help = format!("\
+Quorums shrink, and the writes that were kept for the member are dropped. This cannot be undone.
+
+Examples:
+  lally forget db-3:3000
+
+{NODE_CODES}"))]
+    Forget {
+        /// The id or an address of the member, as `lally cluster` shows them.
+        #[arg(value_name = "NODE")]
+        member: String,
         #[command(flatten)]
         node: AskedNode,
     },
@@ -293,6 +312,7 @@ impl Question {
             | Self::Count { node, .. }
             | Self::Copies { node, .. }
             | Self::Failover { node, .. }
+            | Self::Forget { node, .. }
             | Self::Nodes(node)
             | Self::Cluster(node)
             | Self::Status(node) => node,
@@ -320,7 +340,8 @@ mod tests {
 
     #[test]
     fn what_is_not_given_is_left_to_the_node() {
-        let (key, options) = ("k".to_owned(), DataOptions::default());
+        let (key, options) =
+            (KeyArgument { key: "k".into(), quoted: false }, DataOptions::default());
         let node = AskedNode::default;
         let (confirmed, raw, member) = (false, false, None);
         let get = Question::Get { key: key.clone(), member, options, confirmed, raw, node: node() };
@@ -346,7 +367,7 @@ mod tests {
         assert_eq!((node.addr.as_deref(), node.json), (Some("[::1]:3000"), true));
         let asked = question(&["add", "k", "-5", "--quorum", "all", "--timeout", "250ms"]);
         let Question::Add { value, options, .. } = asked else { panic!("{asked:?}") };
-        assert_eq!(value.as_deref(), Some("-5"));
+        assert_eq!(value, Some("-5".into()));
         let asked = question(&["increment", "k", "-5", "--member", "m"]);
         assert!(matches!(asked, Question::Increment { by: -5, member: Some(_), .. }), "{asked:?}");
         assert_eq!(options.quorum, Some(QuorumSpec::All));

@@ -1,5 +1,6 @@
 //! Asks a node, and decides how the command ends.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -10,10 +11,11 @@ use hyper::Method;
 use serde_json::{Map, Value, json};
 
 use crate::adapters::config::ConfigInputs;
-use crate::adapters::entry_json::JsonBytes;
+use crate::adapters::entry_json::{JsonBytes, JsonValue};
 use crate::adapters::http;
 use crate::adapters::http::{Answered, AskError, Remote};
 use crate::app::cli::command_error::CommandError;
+use crate::app::cli::names::{self, KeyArgument, quoted};
 use crate::app::daemon::errors::RunError;
 use crate::ports::OpKind;
 
@@ -44,47 +46,60 @@ pub(crate) async fn ask(
         Question::Get { key, member, options, confirmed, raw, .. } => {
             let asking = Asking { is_terminal: is_terminal && !raw, ..asking };
             let consistency = confirmed.then(|| "confirmed".into());
-            let more = [("member", member.map(Value::from)), ("consistency", consistency)];
-            asking.data(OpKind::Get, &key, options, more).await
+            let more = [("member", member_of(&key, member)?), ("consistency", consistency)];
+            asking.data(OpKind::Get, &key.bytes()?, options, more).await
         }
         Question::Add { key, value, member, file, ttl, if_absent, options, .. } => {
             let value = match (file, value) {
                 (Some(path), _) => Some(read_file(&path)?),
                 (None, None) if member.is_some() => None,
-                (None, Some(value)) if value != "-" => Some(value.into_bytes()),
+                (None, Some(value)) if value != "-" => Some(value.into_encoded_bytes()),
                 _ => Some(read_value("standard input", &mut io::stdin().lock())?),
             };
             let more = [
                 ("value", value.map(|value| json!(JsonBytes::of_bytes(&value)))),
-                ("member", member.map(Value::from)),
+                ("member", member_of(&key, member)?),
                 ("ttl_ms", ttl.map(milliseconds)),
                 ("if_absent", if_absent.then_some(Value::Bool(true))),
             ];
-            asking.data(OpKind::Add, &key, options, more).await
+            asking.data(OpKind::Add, &key.bytes()?, options, more).await
         }
         Question::Remove { key, member, options, .. } => {
-            asking.data(OpKind::Remove, &key, options, [("member", member.map(Value::from))]).await
+            asking
+                .data(
+                    OpKind::Remove,
+                    &key.bytes()?,
+                    options,
+                    [("member", member_of(&key, member)?)],
+                )
+                .await
         }
         Question::Increment { key, by, member, options, .. } => {
-            let more = [("by", Some(by.into())), ("member", member.map(Value::from))];
-            asking.data(OpKind::Increment, &key, options, more).await
+            let more = [("by", Some(by.into())), ("member", member_of(&key, member)?)];
+            asking.data(OpKind::Increment, &key.bytes()?, options, more).await
         }
-        Question::Members { key, options, .. } => asking.members(&key, options).await,
+        Question::Members { key, options, .. } => asking.members(&key.bytes()?, options).await,
         Question::Expire { key, ttl, options, .. } => {
             let ttl = match ttl {
                 Ttl::For(ttl) => milliseconds(ttl),
                 Ttl::Never => Value::Null,
             };
-            asking.data(OpKind::Expire, &key, options, [("ttl_ms", Some(ttl))]).await
+            asking.data(OpKind::Expire, &key.bytes()?, options, [("ttl_ms", Some(ttl))]).await
         }
-        Question::Keys { prefix, .. } => asking.keys(&prefix).await,
-        Question::Count { prefix, .. } => asking.count(&prefix).await,
-        Question::Copies { key, .. } => asking.copies(&key).await,
+        Question::Keys { prefix, .. } => asking.keys(&prefix.bytes()?).await,
+        Question::Count { prefix, .. } => asking.count(&prefix.bytes()?).await,
+        Question::Copies { key, .. } => asking.copies(&key.bytes()?).await,
         Question::Nodes(_) => asking.nodes().await,
         Question::Cluster(_) => asking.cluster().await,
         Question::Failover { to, .. } => asking.failover(to).await,
+        Question::Forget { member, .. } => asking.forget(&member).await,
         Question::Status(_) => asking.status().await,
     }
+}
+
+fn member_of(key: &KeyArgument, member: Option<OsString>) -> Result<Option<Value>, RunError> {
+    let bytes = member.map(|it| names::read(&it, key.quoted)).transpose()?;
+    Ok(bytes.map(|it| json!(JsonBytes::of_bytes(&it))))
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, RunError> {
@@ -119,7 +134,7 @@ impl Asking<'_> {
     async fn data(
         self,
         call: OpKind,
-        key: &str,
+        key: &[u8],
         options: DataOptions,
         more: impl IntoIterator<Item = (&'static str, Option<Value>)>,
     ) -> Result<(), CommandError> {
@@ -150,53 +165,57 @@ impl Asking<'_> {
         writeln!(self.out, "{shown}")
     }
 
-    async fn members(self, key: &str, options: DataOptions) -> Result<(), CommandError> {
-        let (mut after, mut listed) = (None, 0);
-        loop {
-            let more = [("limit", Some(PAGE_KEYS.into())), ("after", after)];
+    async fn members(self, key: &[u8], options: DataOptions) -> Result<(), CommandError> {
+        let (mut cursor, mut listed, mut scored) = (None, 0, Vec::new());
+        let ended = loop {
+            let more = [("limit", Some(PAGE_KEYS.into())), ("cursor", cursor)];
             let answered = self.ask(Method::POST, "/members", body(key, options, more)).await?;
             let MembersAnswer { status, members, next, message, .. } = parse_response(&answered)?;
             listed += members.len();
             for member in members {
-                self.out.write_all(&output::member(&member, self.json, self.is_terminal))?;
+                let line = output::member(&member, self.json, self.is_terminal);
+                match member.value {
+                    // Pages are in the order of the names.
+                    Some(JsonValue::Score(score)) => scored.push((score.as_f64(), line)),
+                    _ => writeln!(self.out, "{line}")?,
+                }
             }
             if status == AnswerStatus::Partial {
                 let message = output::escape_control_chars(&message).into_owned();
-                return Err(RunError::QuorumMissed(message).into());
+                break Err(RunError::QuorumMissed(message));
             }
             match next {
-                Some(next) => after = Some(json!(next)),
+                Some(next) => cursor = Some(json!(next)),
                 None if listed == 0 => {
-                    return Err(RunError::NoSuchKey(format!("no such key: {key:?}")).into());
+                    break Err(RunError::NoSuchKey(format!("no such key: {}", quoted(key))));
                 }
-                None => return Ok(()),
+                None => break Ok(()),
             }
-        }
+        };
+        scored.sort_by(|a, b| a.0.total_cmp(&b.0));
+        scored.iter().try_for_each(|(_, line)| writeln!(self.out, "{line}"))?;
+        Ok(ended?)
     }
 
-    async fn keys(self, prefix: &str) -> Result<(), CommandError> {
-        let mut cursor = json!({ "prefix": prefix, "limit": PAGE_KEYS });
+    async fn keys(self, prefix: &[u8]) -> Result<(), CommandError> {
+        let mut cursor = json!({ "prefix": JsonBytes::of_bytes(prefix), "limit": PAGE_KEYS });
         loop {
             let answered = self.ask(Method::POST, "/keys", cursor.to_string().into()).await?;
             let KeysAnswer { keys, next } = parse_response(&answered)?;
             for key in keys {
                 if self.json {
                     writeln!(self.out, "{}", json!(key))?;
-                } else if self.is_terminal {
-                    let text = String::from_utf8_lossy(key.as_bytes());
-                    writeln!(self.out, "{}", output::escape_control_chars(&text))?;
                 } else {
-                    self.out.write_all(key.as_bytes())?;
-                    self.out.write_all(b"\n")?;
+                    writeln!(self.out, "{}", names::shown(key.as_bytes()))?;
                 }
             }
             let Some(next) = next else { return Ok(()) };
-            cursor = json!({ "prefix": prefix, "limit": PAGE_KEYS, "cursor": next });
+            cursor = json!({ "prefix": JsonBytes::of_bytes(prefix), "limit": PAGE_KEYS, "cursor": next });
         }
     }
 
-    async fn count(self, prefix: &str) -> Result<(), CommandError> {
-        let body = json!({ "prefix": prefix }).to_string();
+    async fn count(self, prefix: &[u8]) -> Result<(), CommandError> {
+        let body = json!({ "prefix": JsonBytes::of_bytes(prefix) }).to_string();
         let answered = self.ask(Method::POST, "/count", body.into()).await?;
         let CountAnswer { count } = parse_response(&answered)?;
         if self.json {
@@ -207,8 +226,8 @@ impl Asking<'_> {
         Ok(())
     }
 
-    async fn copies(self, key: &str) -> Result<(), CommandError> {
-        let body = json!({ "key": key }).to_string();
+    async fn copies(self, key: &[u8]) -> Result<(), CommandError> {
+        let body = json!({ "key": JsonBytes::of_bytes(key) }).to_string();
         let answered = self.ask(Method::POST, "/copies", body.into()).await?;
         let CopiesAnswer { copies } = parse_response(&answered)?;
         if self.json {
@@ -232,22 +251,40 @@ impl Asking<'_> {
         Ok(())
     }
 
-    async fn failover(self, to: Option<String>) -> Result<(), CommandError> {
-        let mut body = serde_json::json!({});
-        if let Some(name) = to {
-            let seen: ClusterAnswer =
-                parse_response(&self.ask(Method::GET, "/cluster", Bytes::new()).await?)?;
-            let mut all = seen.members.iter().map(|other| &other.member).chain([&seen.node]);
-            let named = all.rfind(|it| {
-                it.state != "left" && [&it.id, &it.http_addr, &it.grpc_addr].contains(&&name)
-            });
-            let unknown = || {
-                RunError::Command(format!(
-                    "there is no member {name:?}; `lally cluster` lists the members"
-                ))
-            };
-            body = serde_json::json!({ "id": named.ok_or_else(unknown)?.id });
+    /// The id of the member with this id or address. A new node may have the address of an old one, so the state decides.
+    async fn find_member(&self, name: &str, wants_gone: bool) -> Result<String, RunError> {
+        let seen: ClusterAnswer =
+            parse_response(&self.ask(Method::GET, "/cluster", Bytes::new()).await?)?;
+        let all = seen.members.into_iter().map(|other| other.member).chain([seen.node]);
+        let named = all.filter(|it| [&*it.id, &it.http_addr, &it.grpc_addr].contains(&name));
+        let named = named.filter(|it| wants_gone || it.state != "left");
+        let best = named.max_by_key(|it| {
+            (matches!(&*it.state, "down" | "left") == wants_gone, it.state != "left")
+        });
+        best.map(|it| it.id).ok_or_else(|| {
+            RunError::Command(format!(
+                "there is no member {name:?}; `lally cluster` lists the members"
+            ))
+        })
+    }
+
+    async fn forget(self, name: &str) -> Result<(), CommandError> {
+        let body = json!({ "id": self.find_member(name, true).await? });
+        let answered = self.ask(Method::POST, "/cluster/forget", body.to_string().into()).await?;
+        let ErrorAnswer { message, .. } = parse_response(&answered)?;
+        if self.json {
+            self.show_json(&answered.body)?;
+        } else {
+            writeln!(self.out, "{}", output::escape_control_chars(&message))?;
         }
+        Ok(())
+    }
+
+    async fn failover(self, to: Option<String>) -> Result<(), CommandError> {
+        let body = match to {
+            Some(name) => json!({ "id": self.find_member(&name, false).await? }),
+            None => json!({}),
+        };
         let answered = self.ask(Method::POST, "/cluster/failover", body.to_string().into()).await?;
         let FailoverAnswer { home, term } = parse_response(&answered)?;
         if self.json {
@@ -329,12 +366,12 @@ fn milliseconds(time: Duration) -> Value {
 }
 
 fn body(
-    key: &str,
+    key: &[u8],
     options: DataOptions,
     more: impl IntoIterator<Item = (&'static str, Option<Value>)>,
 ) -> Bytes {
     let mut fields = Map::new();
-    fields.insert("key".into(), key.into());
+    fields.insert("key".into(), json!(JsonBytes::of_bytes(key)));
     if let Some(quorum) = options.quorum {
         let quorum = quorum.to_string();
         // A number is a number in JSON, too.
@@ -350,7 +387,7 @@ fn body(
 }
 
 /// How a command on data ends, after its answer was shown.
-fn verdict(call: OpKind, key: &str, answer: &DataAnswer) -> Result<(), CommandError> {
+fn verdict(call: OpKind, key: &[u8], answer: &DataAnswer) -> Result<(), CommandError> {
     if answer.status == AnswerStatus::Partial {
         return Err(RunError::QuorumMissed(
             output::escape_control_chars(&answer.message).into_owned(),
@@ -360,10 +397,9 @@ fn verdict(call: OpKind, key: &str, answer: &DataAnswer) -> Result<(), CommandEr
     if call != OpKind::Add && answer.timestamp.is_none() {
         let missing = match &answer.member {
             Some(member) => {
-                let member = String::from_utf8_lossy(member.as_bytes());
-                format!("no such member of {key:?}: {member:?}")
+                format!("no such member of {}: {}", quoted(key), quoted(member.as_bytes()))
             }
-            None => format!("no such key: {key:?}"),
+            None => format!("no such key: {}", quoted(key)),
         };
         return Err(RunError::NoSuchKey(missing).into());
     }
@@ -377,21 +413,21 @@ mod tests {
 
     #[test]
     fn a_body_says_what_was_given_and_no_more() {
-        let plain = body("k", DataOptions::default(), [("value", None)]);
+        let plain = body(b"k", DataOptions::default(), [("value", None)]);
         assert_eq!(plain, r#"{"key":"k"}"#);
         let options = DataOptions {
             quorum: Some("3".parse().unwrap()),
             timeout: Some(Duration::from_millis(250)),
         };
         let more = [("value", Some("\"v".into())), ("consistency", Some("confirmed".into()))];
-        let all = body("k", options, more);
+        let all = body(b"k", options, more);
         let all: Value = serde_json::from_slice(&all).unwrap();
         let expected = json!({
             "key": "k", "value": "\"v", "quorum": 3, "timeout_ms": 250, "consistency": "confirmed",
         });
         assert_eq!(all, expected);
         let all = DataOptions { quorum: Some(QuorumSpec::All), timeout: None };
-        let said: Value = serde_json::from_slice(&body("k", all, [])).unwrap();
+        let said: Value = serde_json::from_slice(&body(b"k", all, [])).unwrap();
         assert_eq!(said["quorum"], "all");
     }
 }

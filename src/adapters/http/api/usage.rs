@@ -1,0 +1,225 @@
+//! Where the memory of the cluster goes (`POST /usage`), and where its time goes (`GET /activity`).
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::adapters::clients::activity::NodeActivity;
+use crate::adapters::clients::errors::ApiError;
+use crate::adapters::clients::metrics::{ClientCall, Outcome};
+use crate::adapters::entry_json::JsonBytes;
+use crate::adapters::http::json::fields::parse;
+use crate::adapters::http::json::many_fields::{CURSOR_PATTERN, or_empty};
+use crate::adapters::http::json::render::success;
+use crate::domain::{
+    Access, Cursor, DATABASES, UsagePage, UsageScan, UsageSum, database_prefix, split_database,
+};
+
+use super::call::{Call, Reply};
+use super::redis::Database;
+
+const MAX_HOT_KEYS: usize = 50;
+
+const FORM: &str = r#"an object, optionally with "db": 0 to 15, "prefix": string, and "cursor": the "next" of the previous page"#;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct UsageRequest<'a> {
+    /// The Redis database. The default is 0.
+    #[serde(default)]
+    #[schemars(with = "u32", range(max = DATABASES - 1))]
+    db: Database,
+    /// Only keys that begin with this.
+    #[serde(borrow)]
+    prefix: Option<JsonBytes<'a>>,
+    /// The `next` of the previous page.
+    #[schemars(pattern(CURSOR_PATTERN))]
+    cursor: Option<String>,
+}
+
+/// The keys of one page. Add the pages up.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Usage<'a> {
+    /// The cursor of the next page, unless this is the last one.
+    next: Option<String>,
+    /// The part of the key space up to the end of this page, from 0 to 1.
+    progress: f64,
+    keys: u64,
+    /// The memory of one copy of them.
+    bytes: u64,
+    types: Vec<TypeUsage>,
+    /// At most 500, the largest first.
+    prefixes: Vec<PrefixUsage>,
+    /// At most 50, the largest first.
+    largest: Vec<KeyUsage<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct TypeUsage {
+    r#type: &'static str,
+    keys: u64,
+    bytes: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct PrefixUsage {
+    /// It ends with the first colon behind the prefix of the request. Keys without one count under the prefix of the request.
+    prefix: JsonBytes<'static>,
+    keys: u64,
+    bytes: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct KeyUsage<'a> {
+    key: JsonBytes<'a>,
+    r#type: &'static str,
+    bytes: u64,
+}
+
+impl<'a> Usage<'a> {
+    fn of(page: &'a UsagePage) -> Self {
+        let place = |next: Cursor| u32::try_from(next.first_hash() >> 32).ok();
+        let types = page.types.iter().map(|(of, &UsageSum { keys, bytes })| TypeUsage {
+            r#type: of.as_str(),
+            keys,
+            bytes,
+        });
+        let prefixes = page.largest_prefixes().map(|(prefix, UsageSum { keys, bytes })| {
+            PrefixUsage { prefix: JsonBytes::of_bytes(&prefix).into_owned(), keys, bytes }
+        });
+        let largest = page.largest.iter().map(|(bytes, key, of)| KeyUsage {
+            key: JsonBytes::of_bytes(key),
+            r#type: of.as_str(),
+            bytes: *bytes,
+        });
+        Self {
+            next: page.next.map(|next| next.to_string()),
+            progress: page
+                .next
+                .and_then(place)
+                .map_or(1.0, |at| f64::from(at) / f64::from(u32::MAX)),
+            keys: page.types.values().map(|sum| sum.keys).sum(),
+            bytes: page.types.values().map(|sum| sum.bytes).sum(),
+            types: types.collect(),
+            prefixes: prefixes.collect(),
+            largest: largest.collect(),
+        }
+    }
+}
+
+pub(super) async fn usage(call: Call) -> Reply {
+    let body = call.json().await;
+    let work = async {
+        let (body, _room) = body?;
+        let UsageRequest { db: Database(db), prefix, cursor } = parse(or_empty(&body), FORM, "")?;
+        let prefix = prefix.map(|it| it.as_bytes().to_vec()).unwrap_or_default();
+        call.client.check_prefix(&[&database_prefix(db)[..], &prefix].concat())?;
+        let from = cursor.map(|it| it.parse::<Cursor>()).transpose();
+        let from =
+            from.map_err(|error| ApiError::bad_request(error.to_string()))?.unwrap_or_default();
+        let page = call.http.api.usage(UsageScan { db, prefix, from }).await?;
+        Ok((Outcome::Success, success(&Usage::of(&page))))
+    };
+    Ok(call.http.answer(ClientCall::Keys, work).await)
+}
+
+/// Counts are since the start of each node. Rates are estimates for the last 30 to 70 seconds.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Activity<'a> {
+    /// How many members have answered.
+    nodes: usize,
+    hits: u64,
+    misses: u64,
+    /// The most frequent first.
+    commands: Vec<CommandActivity<'a>>,
+    /// At most 50 that the token covers, the hottest first.
+    hot_keys: Vec<HotKey<'a>>,
+    /// The busiest first. A token with prefixes sees only itself.
+    clients: Vec<TokenActivity<'a>>,
+}
+
+#[derive(Default, Serialize, JsonSchema)]
+struct CommandActivity<'a> {
+    /// A Redis command, or a slash and an HTTP call.
+    name: &'a str,
+    calls: u64,
+    errors: u64,
+    total_ms: f64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct HotKey<'a> {
+    db: u32,
+    /// Its first 1,024 bytes.
+    key: JsonBytes<'a>,
+    per_second: f64,
+}
+
+#[derive(Default, Serialize, JsonSchema)]
+struct TokenActivity<'a> {
+    /// The name of the token, if there is one.
+    token: Option<&'a str>,
+    /// Open Redis connections.
+    connections: u64,
+    /// Requests on data, over Redis and HTTP.
+    per_second: f64,
+}
+
+pub(super) async fn activity(call: Call) -> Reply {
+    let (nodes, access) =
+        (call.http.options.redis_gateway()?.activity().await, call.client.access());
+    let response = success(&Activity {
+        nodes: nodes.len(),
+        hits: nodes.iter().map(|it| it.hits).sum(),
+        misses: nodes.iter().map(|it| it.misses).sum(),
+        commands: commands(&nodes),
+        hot_keys: hot_keys(&nodes, &access),
+        clients: clients(&nodes, &access),
+    });
+    Ok(call.http.reserve(ClientCall::Get, response)?)
+}
+
+fn commands(nodes: &[NodeActivity]) -> Vec<CommandActivity<'_>> {
+    let mut sums = BTreeMap::new();
+    for (name, [calls, errors, nanos]) in nodes.iter().flat_map(|it| &it.commands) {
+        let sum =
+            sums.entry(name).or_insert(CommandActivity { name, ..CommandActivity::default() });
+        sum.calls += calls;
+        sum.errors += errors;
+        sum.total_ms += 1_000.0 * Duration::from_nanos(*nanos).as_secs_f64();
+    }
+    let mut all: Vec<_> = sums.into_values().collect();
+    all.sort_by_key(|it| Reverse(it.calls));
+    all
+}
+
+fn hot_keys<'a>(nodes: &'a [NodeActivity], access: &Access) -> Vec<HotKey<'a>> {
+    let mut sums = BTreeMap::new();
+    for (key, rate) in nodes.iter().flat_map(|it| &it.keys).filter(|(key, _)| access.covers(key)) {
+        let (db, name) = split_database(key);
+        let new = || HotKey { db, key: JsonBytes::of_bytes(name), per_second: 0.0 };
+        sums.entry(key).or_insert_with(new).per_second += rate;
+    }
+    let mut all: Vec<_> = sums.into_values().collect();
+    all.sort_by(|a, b| b.per_second.total_cmp(&a.per_second));
+    all.truncate(MAX_HOT_KEYS);
+    all
+}
+
+fn clients<'a>(nodes: &'a [NodeActivity], access: &Access) -> Vec<TokenActivity<'a>> {
+    let mut sums = BTreeMap::<_, TokenActivity<'_>>::new();
+    for (token, rate) in nodes.iter().flat_map(|it| &it.tokens) {
+        sums.entry(token.as_deref()).or_default().per_second += rate;
+    }
+    for (token, count) in nodes.iter().flat_map(|it| &it.connections) {
+        sums.entry(token.as_deref()).or_default().connections += count;
+    }
+    sums.retain(|token, _| access.prefixes().is_empty() || *token == access.name());
+    let mut all: Vec<_> =
+        sums.into_iter().map(|(token, sum)| TokenActivity { token, ..sum }).collect();
+    all.sort_by(|a, b| b.per_second.total_cmp(&a.per_second));
+    all
+}
