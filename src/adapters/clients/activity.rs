@@ -109,7 +109,8 @@ impl Sampler {
     /// The rates of keys and tokens.
     pub(super) fn rates(&self) -> NodeActivity {
         let (mut all, windows) = (NodeActivity::default(), self.0.lock());
-        let seconds = windows[0].since.elapsed().as_secs_f64().max(1.0);
+        let [before, _] = &*windows;
+        let seconds = before.since.elapsed().as_secs_f64().max(1.0);
         let rate = |count: &u32| f64::from(*count) * f64::from(ONE_IN) / seconds;
         for Window { keys, tokens, .. } in &*windows {
             all.keys.extend(keys.iter().map(|(key, count)| (key.clone(), rate(count))));
