@@ -41,11 +41,6 @@ impl Cursor {
         Self(hash.as_u64() >> 16)
     }
 
-    /// The next place; `None` after the last one.
-    pub fn next(self) -> Option<Self> {
-        Some(Self(self.0 + 1)).filter(|next| next.0 < END)
-    }
-
     /// The first hash at this place.
     pub const fn first_hash(self) -> u64 {
         self.0 << 16
@@ -174,7 +169,5 @@ mod tests {
         for text in ["", "-1", "+1", " 1", "1.0", "x", "281474976710656", "99999999999999999999"] {
             assert_eq!(text.parse::<Cursor>(), Err(InvalidCursor), "{text}");
         }
-        assert_eq!(Cursor(END - 1).next(), None);
-        assert_eq!(Cursor::default().next(), Some(Cursor(1)));
     }
 }
