@@ -13,6 +13,9 @@ export interface Member {
   id: string;
   grpc_addr: string;
   http_addr: string;
+  redis_addr: string | null;
+  /** Of how many partitions it is the home node. */
+  home_partitions: number;
   state: "joining" | "alive" | "suspect" | "down" | "left";
   /** Whether it is the home node. No member is, while the asked node hears none. */
   home: boolean;
@@ -88,13 +91,21 @@ export interface Answer extends Cell {
   message: string;
 }
 
-export interface MemberPage {
-  status: "success" | "partial";
-  key: Bytes;
-  members: { member: Bytes; value: Stored | null; timestamp: string | null }[];
-  next: Bytes | null;
-  expires?: string;
-  message: string;
+/** The figures of the cluster at one time. Counts are per second. */
+export interface Point {
+  time_ms: number;
+  /** How many nodes it covers. */
+  nodes: number;
+  calls: Record<string, number>;
+  commands: Record<string, number>;
+  errors: number;
+  p50_ms: number | null;
+  p99_ms: number | null;
+  memory_bytes: number;
+  garbage_bytes: number;
+  hit_rate: number | null;
+  evicted: number;
+  expired: number;
 }
 
 export interface Copy {
@@ -199,8 +210,10 @@ async function errorOf(response: Response): Promise<ApiError> {
   return new ApiError(body?.code ?? "unknown", message);
 }
 
+const CALL_TIMEOUT_MS = 120_000;
+
 /** A call that takes and returns JSON. */
-export async function call<T>(method: string, path: string, body?: unknown, signal?: AbortSignal): Promise<T> {
+export async function call<T>(method: string, path: string, body?: unknown, signal = AbortSignal.timeout(CALL_TIMEOUT_MS)): Promise<T> {
   // Redis clients may have written keys and values that the limits of HTTP do not allow.
   const headers = { "content-type": "application/json", "lally-limits": "redis" };
   const json = body === undefined ? {} : { body: JSON.stringify(body), headers };
@@ -230,17 +243,18 @@ export interface ChangeEvent {
 }
 
 /**
- * Changes as they happen, until `signal`. `EventSource` cannot send a token, so this reads the stream itself. After a
+ * Server-sent events, until `signal`. `EventSource` cannot send a token, so this reads the stream itself. After a
  * broken connection it continues where it was, if the node can.
  */
-export async function* watch(prefix: string, signal: AbortSignal): AsyncGenerator<ChangeEvent> {
+export async function* events<T>(path: string, signal: AbortSignal): AsyncGenerator<{ kind: string } & Partial<T>> {
+  const noData: Partial<T> = {};
   let lastId = "";
   connect: while (!signal.aborted) {
     try {
       const headers: Record<string, string> = lastId ? { "last-event-id": lastId } : {};
-      const response = await send("GET", `/watch?prefix=${encodeURIComponent(prefix)}`, { headers, signal });
+      const response = await send("GET", path, { headers, signal });
       if (!response.ok || !response.body) throw await errorOf(response);
-      yield { kind: "connected" };
+      yield { kind: "connected", ...noData };
       const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
       try {
         for (let rest = ""; ; ) {
@@ -253,7 +267,7 @@ export async function* watch(prefix: string, signal: AbortSignal): AsyncGenerato
               event.split("\n").find((line) => line.startsWith(`${name}: `))?.slice(name.length + 2);
             const kind = field("event");
             if (kind === "reset") {
-              // The node would send all keys now. Only changes are wanted, so begin again.
+              // `/watch` would send all keys now. Only changes are wanted, so begin again.
               lastId = "";
               continue connect;
             }
@@ -266,9 +280,9 @@ export async function* watch(prefix: string, signal: AbortSignal): AsyncGenerato
       }
     } catch (error) {
       if (signal.aborted) return;
-      if (error instanceof ApiError && ["unauthorized", "forbidden"].includes(error.code)) throw error;
+      if (error instanceof ApiError && ["unauthorized", "forbidden", "bad_request"].includes(error.code)) throw error;
     }
-    yield { kind: "disconnected" };
+    yield { kind: "disconnected", ...noData };
     await new Promise((resolve) => setTimeout(resolve, 1_000));
   }
 }

@@ -10,7 +10,7 @@ export const isElement = (value?: Stored | null): value is { element: Bytes } =>
 export const isOfStream = (value?: Stored | null): value is OfStream => !!value && typeof value === "object" && ("entry" in value || "stream" in value);
 
 /** A score as a number. The node writes the infinite ones as `inf` and `-inf`. */
-export const scoreOf = ({ score }: { score: string }) => Number(score.replace("inf", "Infinity"));
+const scoreOf = ({ score }: { score: string }) => Number(score.replace("inf", "Infinity"));
 
 /** The bytes of a value or of an element of a list. A score is text, as Redis clients write it. */
 export function bytesOf(value: Stored): Bytes {
@@ -32,12 +32,23 @@ export function fromArray(array: Uint8Array): Bytes {
   } catch {
     // It is not text.
   }
-  let binary = "";
-  for (let at = 0; at < array.length; at += 8_192) {
-    binary += String.fromCharCode(...array.subarray(at, at + 8_192));
-  }
-  return { base64: btoa(binary) };
+  return { base64: btoa(rawOf(array)) };
 }
+
+function rawOf(array: Uint8Array): string {
+  let raw = "";
+  for (let at = 0; at < array.length; at += 8_192) {
+    raw += String.fromCharCode(...array.subarray(at, at + 8_192));
+  }
+  return raw;
+}
+
+const isAscii = (text: string) => !/[^\0-\x7f]/.test(text);
+
+/** A string with one character for each byte. It can be sorted and cut, whether the bytes are text or not. */
+export const toRaw = (bytes: Bytes) => (!isText(bytes) ? atob(bytes.base64) : isAscii(bytes) ? bytes : rawOf(toArray(bytes)));
+
+export const fromRaw = (raw: string): Bytes => (isAscii(raw) ? raw : fromArray(toArray({ base64: btoa(raw) })));
 
 /** One line of text for a key or a short value. Bytes that are not text are shown as hexadecimal numbers. */
 export function shown(value: Stored, limit = 200): string {
@@ -60,8 +71,13 @@ const hex = (array: Uint8Array) => [...array].map((byte) => byte.toString(16).pa
 /** All of a key, where it must not be mistaken for another one. */
 export const wholeKey = (key: Bytes) => (isText(key) ? shown(key, Infinity) : `hex ${hex(toArray(key))}`);
 
+export const DATABASES = Array.from({ length: 16 }, (_, db) => db);
+
 /** What the keys of a Redis database begin with. Database 0 has no prefix. */
 export const databasePrefix = (database: number) => (database === 0 ? "" : `\0db${database}\0`);
+
+/** A key as the HTTP calls name it. */
+export const storedKey = (database: number, name: Bytes) => fromRaw(databasePrefix(database) + toRaw(name));
 
 /** A key as Redis clients know it: its name, and its database if that is not 0. */
 export function shownKey(key: Bytes, show: (name: Bytes) => string = shown): string {
@@ -119,4 +135,14 @@ export function duration(ms: number): string {
   if (seconds < 3_600) return `${Math.floor(seconds / 60)} min ${seconds % 60} s`;
   if (seconds < 86_400) return `${Math.floor(seconds / 3_600)} h ${Math.floor((seconds % 3_600) / 60)} min`;
   return `${Math.floor(seconds / 86_400)} d ${Math.floor((seconds % 86_400) / 3_600)} h`;
+}
+
+export const perSecond = (rate: number) => `${rate < 10 ? Math.round(10 * rate) / 10 : number(Math.round(rate))}/s`;
+
+export const percent = (share: number) => (share > 0 && share < 1 ? "< 1 %" : `${Math.round(share)} %`);
+
+export function milliseconds(ms: number): string {
+  if (ms < 1) return `${Math.round(1_000 * ms)} µs`;
+  if (ms < 1_000) return `${Number(ms.toPrecision(3))} ms`;
+  return ms < 60_000 ? `${Math.round(ms / 100) / 10} s` : duration(ms);
 }

@@ -1,72 +1,70 @@
-// A live chart with uPlot. Its colours follow the theme.
-import { useEffect, useRef } from "preact/hooks";
-import uPlot from "uplot";
+// A line chart over time. Its legend has the values under the pointer, or the latest ones.
+import { useState } from "preact/hooks";
+import type { Point } from "./api";
+
+/** A line is interrupted where points are further apart. */
+const GAP_MS = 30_000;
+
+export type Line = [name: string, valueOf: (point: Point) => number | null];
 
 interface Props {
   title: string;
-  names: string[];
-  times: number[];
-  /** A row for each name. */
-  rows: (number | null)[][];
+  /** At least one. */
+  points: Point[];
+  lines: Line[];
   format: (value: number) => string;
   /** The vertical axis reaches at least this value. */
   atLeast: number;
+  isBytes?: boolean;
 }
 
-const color = (name: string) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
+/** A round number that is not less than `value`. */
+function ceiling(value: number, isBytes: boolean): number {
+  if (isBytes) return 2 ** Math.ceil(Math.log2(value));
+  const unit = 10 ** Math.floor(Math.log10(value));
+  return unit * ([1, 2, 3, 4, 6, 8].find((factor) => factor * unit >= value) ?? 10);
+}
 
-export function Chart({ title, names, times, rows, format, atLeast }: Props) {
-  const place = useRef<HTMLDivElement>(null);
-  const plot = useRef<uPlot | null>(null);
-  const data = useRef<uPlot.AlignedData>([[]]);
-  data.current = [times, ...rows];
-  const last = rows.map((row) => row.at(-1) ?? null);
-  useEffect(() => {
-    const draw = () => {
-      plot.current?.destroy();
-      if (!place.current) return;
-      const axis = { stroke: color("--muted"), grid: { stroke: color("--line"), width: 1 }, ticks: { show: false } };
-      const options: uPlot.Options = {
-        width: place.current.clientWidth,
-        height: 150,
-        legend: { show: false },
-        cursor: { show: false },
-        scales: { y: { range: (_, __, max) => [0, Math.max(max * 1.1, atLeast)] } },
-        axes: [
-          { ...axis, size: 24, space: 90, values: (_, ticks) => ticks.map((at) => new Date(1_000 * at).toLocaleTimeString()) },
-          { ...axis, size: 62, values: (_, ticks) => ticks.map(format) },
-        ],
-        series: [{}, ...names.map((_, at) => ({ stroke: color(`--series-${at}`), width: 1.5, points: { show: false } }))],
-      };
-      plot.current = new uPlot(options, data.current, place.current);
-    };
-    draw();
-    const resized = new ResizeObserver(draw);
-    if (place.current) resized.observe(place.current);
-    const theme = matchMedia("(prefers-color-scheme: dark)");
-    theme.addEventListener("change", draw);
-    return () => {
-      resized.disconnect();
-      theme.removeEventListener("change", draw);
-      plot.current?.destroy();
-    };
-  }, [names.join()]);
-  useEffect(() => plot.current?.setData(data.current), [times]);
+const clock = (ms: number) => new Date(ms).toLocaleTimeString();
+
+export function Chart({ title, points, lines, format, atLeast, isBytes = false }: Props) {
+  const [pointer, setPointer] = useState<number | null>(null);
+  const last = points.at(-1)!;
+  const span = Math.max(last.time_ms - points[0]!.time_ms, 60_000);
+  const peak = Math.max(0, ...lines.flatMap(([, valueOf]) => points.map((point) => valueOf(point) ?? 0)));
+  const top = ceiling(Math.max(peak, atLeast), isBytes);
+  const x = (point: Point) => 100 - (100 * (last.time_ms - point.time_ms)) / span;
+  const chosen = (pointer !== null && points.find((point) => x(point) >= pointer)) || last;
+  const path = (valueOf: Line[1]) =>
+    points.map((point, at) => {
+      const [value, before] = [valueOf(point), points[at - 1]];
+      if (value === null) return "";
+      const place = `${x(point).toFixed(2)} ${(100 - (100 * value) / top).toFixed(1)}`;
+      return before && valueOf(before) !== null && point.time_ms - before.time_ms < GAP_MS ? `L${place}` : `M${place}h0`;
+    }).join("");
   return (
     <figure class="chart">
       <figcaption>
-        {title}
+        <span>{title} {pointer !== null && <span class="muted">{clock(chosen.time_ms)}</span>}</span>
         <span class="legend">
-          {names.map((name, at) => (
-            <span key={name}>
-              <i class={`series-${at}`} aria-hidden="true" />
-              {name} {last[at] === null ? "–" : format(last[at]!)}
-            </span>
+          {lines.map(([name, valueOf], at) => (
+            <span key={name}><i class={`series-${at}`} />{name} {valueOf(chosen) === null ? "–" : format(valueOf(chosen)!)}</span>
           ))}
         </span>
       </figcaption>
-      {times.length < 2 && <p class="muted">Collecting data …</p>}
-      <div ref={place} hidden={times.length < 2} aria-hidden="true" />
+      <div class="plot" role="img" aria-label={`At most ${format(peak)} since ${clock(points[0]!.time_ms)}`}>
+        <div class="values">{[top, top / 2, 0].map((value) => <span>{format(value)}</span>)}</div>
+        <svg
+          viewBox="0 0 100 100"
+          preserveAspectRatio="none"
+          onPointerMove={(event) => setPointer((100 * event.offsetX) / event.currentTarget.getBoundingClientRect().width)}
+          onPointerLeave={() => setPointer(null)}
+        >
+          <path class="grid" d={`M0 0H100M0 50H100M0 100H100${pointer === null ? "" : `M${x(chosen)} 0V100`}`} />
+          {lines.map(([name, valueOf], at) => <path key={name} class={`series-${at}`} d={path(valueOf)} />)}
+        </svg>
+        <div class="times">{[span, span / 2, 0].map((ago) => <span>{clock(last.time_ms - ago)}</span>)}</div>
+      </div>
     </figure>
   );
 }

@@ -1,44 +1,47 @@
 // The web console of a Lally node. It uses the public API only.
-import { type ComponentChildren, render } from "preact";
+import { type ComponentChildren, type ComponentType, render } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import "uplot/dist/uPlot.min.css";
 import "./style.css";
 import { hasToken, setToken, whenUnauthorized } from "./api";
+import { Activity } from "./pages/activity";
 import { Data } from "./pages/data";
 import { Live } from "./pages/live";
+import { Memory } from "./pages/memory";
 import { Nodes } from "./pages/nodes";
 import { Overview } from "./pages/overview";
 import { Partitions } from "./pages/partitions";
+import { PubSub } from "./pages/pubsub";
 import { Requests } from "./pages/requests";
+import { Terminal } from "./pages/terminal";
 import { Boundary } from "./parts";
-import { follow, pause, signedIn, signedOut, useStatus } from "./status";
+import { type Route, useRoute } from "./route";
+import { follow, pause, signedIn, useStatus } from "./status";
 
-const PAGES = [
-  ["", "Overview"],
-  ["data", "Data"],
-  ["live", "Live"],
-  ["nodes", "Nodes"],
-  ["partitions", "Partitions"],
-  ["requests", "Requests"],
-] as const;
+const PAGES: [path: string, title: string, ComponentType<{ route: Route }>][] = [
+  ["", "Overview", Overview],
+  ["data", "Data", Data],
+  ["memory", "Memory", Memory],
+  ["activity", "Activity", Activity],
+  ["commands", "Command line", Terminal],
+  ["pubsub", "Pub/sub", PubSub],
+  ["live", "Live", Live],
+  ["nodes", "Nodes", Nodes],
+  ["partitions", "Partitions", Partitions],
+  ["requests", "Requests", Requests],
+];
 
-function useRoute(): string[] {
-  const read = () => location.hash.replace(/^#\//, "").split("/");
-  const [route, setRoute] = useState(read);
-  useEffect(() => {
-    const changed = () => setRoute(read());
-    addEventListener("hashchange", changed);
-    return () => removeEventListener("hashchange", changed);
-  }, []);
-  return route;
+/** Loads the page again, so that nothing stays of what the token was allowed to see. */
+function signOut() {
+  setToken(null);
+  location.replace(location.pathname);
 }
 
 function App() {
-  const [page = "", id] = useRoute();
+  const route = useRoute();
   const [needsToken, setNeedsToken] = useState(false);
   const [wasRefused, setWasRefused] = useState(false);
   const { cluster, access, problem } = useStatus();
-  const title = PAGES.find(([path]) => path === page)?.[1] ?? "Overview";
+  const [page, title, Page] = PAGES.find(([path]) => path === route.path[0]) ?? PAGES[0]!;
   useEffect(() => {
     whenUnauthorized(() => {
       setWasRefused(hasToken());
@@ -74,14 +77,14 @@ function App() {
         {access?.needs_token && (
           <span class="account">
             {access.role}
-            <button onClick={() => { setToken(null); signedOut(); setWasRefused(false); setNeedsToken(true); }}>Sign out</button>
+            <button onClick={signOut}>Sign out</button>
           </span>
         )}
       </header>
       {problem && <p class="problem" role="alert">{problem} Trying again …</p>}
       <main id="main" tabIndex={-1}>
-        <Boundary key={`${page}/${id}`}>
-          {!access ? <p>{problem ?? "Asking the node …"}</p> : page === "data" ? <Data /> : page === "live" ? <Live /> : page === "nodes" ? <Nodes id={id} /> : page === "partitions" ? <Partitions /> : page === "requests" ? <Requests /> : <Overview />}
+        <Boundary key={route.path.join("/")}>
+          {!access ? <p>{problem ?? "Asking the node …"}</p> : <Page route={route} />}
         </Boundary>
       </main>
       {needsToken && <Modal>{signIn}</Modal>}

@@ -1,30 +1,34 @@
 // Small parts that the pages share.
 import type { ComponentChildren } from "preact";
-import { useEffect, useErrorBoundary, useRef, useState } from "preact/hooks";
-import { type Cluster, type Member, nodeTime } from "./api";
-import { counted, duration } from "./bytes";
+import { useEffect, useErrorBoundary, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { type Bytes, type Cluster, type Member, nodeTime } from "./api";
+import { DATABASES, counted, duration, shown } from "./bytes";
 import { type Health, nameOf } from "./health";
-import { useStatus } from "./status";
+import { messageOf, useQuery } from "./query";
+import { type KeyType, TYPES, countKeys } from "./redis";
+import { link } from "./route";
+import { useCanWrite, useStatus } from "./status";
 
 /** A time in the reader's time zone. Hovering shows UTC. */
-export function Time({ at }: { at: string }) {
+export function Time({ at, isToday }: { at: string; isToday?: boolean }) {
   const date = new Date(at);
   return (
     <time dateTime={at} title={`${at} (UTC)`}>
-      {date.toLocaleString()}
+      {isToday ? date.toLocaleTimeString() : date.toLocaleString()}
     </time>
   );
 }
 
-export function Countdown({ until }: { until: string }) {
-  const left = () => Date.parse(until) - nodeTime();
+/** The time left until a Unix time in milliseconds. A negative one means never. */
+export function Countdown({ until }: { until: number }) {
+  const left = () => until - nodeTime();
   const [ms, setMs] = useState(left);
   useEffect(() => {
     setMs(left());
     const timer = setInterval(() => setMs(left()), 1_000);
     return () => clearInterval(timer);
   }, [until]);
-  return <span>{ms > 0 ? `in ${duration(ms)}` : "expired"}</span>;
+  return until < 0 ? <span>never</span> : <span title={new Date(until).toLocaleString()}>{ms > 0 ? `in ${duration(ms)}` : "expired"}</span>;
 }
 
 export function State({ member }: { member: Pick<Member, "state"> }) {
@@ -33,7 +37,8 @@ export function State({ member }: { member: Pick<Member, "state"> }) {
 
 export function MemberRole({ member }: { member: Member }) {
   const isPartitioned = !!useStatus().cluster?.copies;
-  return member.home && !isPartitioned ? <span class="state home">home node</span> : <span class="muted">member</span>;
+  if (isPartitioned ? !member.home_partitions : !member.home) return <span class="muted">replica</span>;
+  return <span class="state home">{isPartitioned ? `home of ${counted(member.home_partitions, "partition")}` : "home node"}</span>;
 }
 
 /** Names the home node and the term. */
@@ -73,21 +78,76 @@ export function Boundary({ children }: { children: ComponentChildren }) {
   if (!error) return <>{children}</>;
   return (
     <p class="failure" role="alert">
-      This part cannot be shown: {error instanceof Error ? error.message : String(error)} <button onClick={reset}>Try again</button>
+      This part cannot be shown: {messageOf(error)} <button onClick={reset}>Try again</button>
     </p>
   );
 }
 
-/** Chooses a database of Redis clients. A search in database 0 without a prefix finds the keys of all. */
-export function DatabaseChoice({ database, onChange }: { database: number; onChange: (database: number) => void }) {
+export const TypeBadge = ({ type }: { type: KeyType }) => <span class={`type series-${Object.keys(TYPES).indexOf(type)}`}>{TYPES[type]}</span>;
+
+export const KeyLink = ({ db, name }: { db: number; name: Bytes }) => <a href={link("data", { db, key: name })}>{shown(name, 80)}</a>;
+
+/** One main result of a page, in a list of the class `figures`. */
+export function Figure({ title, detail, children }: { title: string; detail: string; children: ComponentChildren }) {
+  return <div class="card"><dt>{title}</dt><dd><strong>{children}</strong> {detail}</dd></div>;
+}
+
+/** Fields and buttons in a row. */
+export function Form({ onSubmit, children }: { onSubmit: () => void; children: ComponentChildren }) {
+  return <form class="search" onSubmit={(event) => { event.preventDefault(); onSubmit(); }}>{children}</form>;
+}
+
+interface FieldProps {
+  label: string;
+  value: string;
+  placeholder?: string;
+  required?: boolean;
+  type?: "number";
+  min?: string;
+  step?: string;
+}
+
+export function Field({ label, onInput, ...input }: FieldProps & { onInput: (text: string) => void }) {
+  return <label>{label}<input {...input} onInput={(event) => onInput(event.currentTarget.value)} autocapitalize="off" spellcheck={false} /></label>;
+}
+
+interface Choice<T extends string> {
+  label: string;
+  value: T;
+  /** The text for each value. */
+  options: Partial<Record<NoInfer<T>, string>>;
+  onChange: (value: NoInfer<T>) => void;
+}
+
+export function Select<T extends string>({ label, value, options, onChange }: Choice<T>) {
   return (
-    <label class="database">
-      Redis database
-      <select value={database} onChange={(event) => onChange(Number(event.currentTarget.value))}>
-        {Array.from({ length: 16 }, (_, at) => <option key={at} value={at}>{at}</option>)}
+    <label class="choice">
+      {label}
+      <select value={value} onChange={(event) => onChange(event.currentTarget.value as T)}>
+        {(Object.keys(options) as T[]).map((option) => <option key={option} value={option}>{options[option]}</option>)}
       </select>
     </label>
   );
+}
+
+/** A choice whose few options are all in view. */
+export function Switch<T extends string>({ label, value, options, onChange }: Choice<T>) {
+  const name = useId();
+  return (
+    <fieldset class="views">
+      <legend>{label}</legend>
+      {(Object.keys(options) as T[]).map((option) => (
+        <label key={option}><input type="radio" name={name} checked={option === value} onChange={() => onChange(option)} />{options[option]}</label>
+      ))}
+    </fieldset>
+  );
+}
+
+/** Chooses a Redis database, and says which ones have keys. */
+export function DatabaseChoice({ database, onChange }: { database: number; onChange: (database: number) => void }) {
+  const counts = useQuery(countKeys, [database], 30_000).value;
+  const options = Object.fromEntries(DATABASES.map((db) => [db, counts?.get(db) ? `${db} (${counted(counts.get(db)!, "key")})` : `${db}`]));
+  return <Select label="Database" value={String(database)} options={options} onChange={(db) => onChange(Number(db))} />;
 }
 
 /** Whether something that the reader asked for is running, and why it failed. */
@@ -100,7 +160,7 @@ export function useTask() {
     try {
       await task();
     } catch (error) {
-      setFailure(error instanceof Error ? error.message : String(error));
+      setFailure(messageOf(error));
     } finally {
       setBusy(false);
     }
@@ -127,7 +187,7 @@ export function Dialog(props: {
 }) {
   const dialog = useRef<HTMLDialogElement>(null);
   const { busy, failure, run } = useTask();
-  useEffect(() => dialog.current?.showModal(), []);
+  useLayoutEffect(() => dialog.current?.showModal(), []);
   return (
     <dialog
       ref={dialog}
@@ -160,5 +220,35 @@ export function Dialog(props: {
         </div>
       </form>
     </dialog>
+  );
+}
+
+/** A button that opens a dialog to change data. A token that may not write gets none. */
+export function Opener({ label, danger, children }: { label: string; danger?: boolean; children: (close: () => void) => ComponentChildren }) {
+  const [isOpen, setIsOpen] = useState(false);
+  if (!useCanWrite()) return null;
+  return <><button class={danger ? "danger" : ""} onClick={() => setIsOpen(true)}>{label}</button>{isOpen && children(() => setIsOpen(false))}</>;
+}
+
+interface ActionProps {
+  label: string;
+  danger?: boolean;
+  fields?: FieldProps[];
+  /** Gets the text of each field. */
+  run: (...texts: string[]) => Promise<void>;
+  /** Says what will happen. */
+  children?: ComponentChildren;
+}
+
+/** A change of data that needs a confirmation, or a few lines of text. */
+export const Action = (props: ActionProps) => <Opener label={props.label} danger={props.danger}>{(close) => <ActionDialog {...props} onClose={close} />}</Opener>;
+
+function ActionDialog({ label, danger, fields = [], run, children, onClose }: ActionProps & { onClose: () => void }) {
+  const [texts, setTexts] = useState(fields.map((field) => field.value));
+  return (
+    <Dialog title={danger ? `${label}?` : label} action={danger ? label : "Save"} danger={danger} onConfirm={() => run(...texts)} onClose={onClose}>
+      {children && <p>{children}{danger && " This cannot be undone."}</p>}
+      {fields.map((field, at) => <Field required {...field} value={texts[at]!} onInput={(text) => setTexts(texts.with(at, text))} />)}
+    </Dialog>
   );
 }

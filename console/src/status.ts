@@ -1,11 +1,10 @@
 // What the node says of itself and its cluster, asked again every two seconds while the page can be seen.
 import { useEffect, useState } from "preact/hooks";
 import { type Access, ApiError, type Cluster, call, notReady, text } from "./api";
-import { type Metrics, type Point, parse, point } from "./metrics";
+import { type Metrics, parse } from "./metrics";
 
 const INTERVAL_MS = 2_000;
 const TIMEOUT_MS = 5_000;
-const KEPT_POINTS = 150;
 
 export interface Status {
   cluster: Cluster | null;
@@ -13,14 +12,13 @@ export interface Status {
   /** Why this node should not be stopped now. */
   stopRisks: string[];
   metrics: Metrics | null;
-  points: Point[];
   /** Why the last attempt failed. What is shown is older. */
   problem: string | null;
   access: Access | null;
 }
 
 const NOTHING: Status = {
-  cluster: null, notReady: null, stopRisks: [], metrics: null, points: [], problem: null, access: null,
+  cluster: null, notReady: null, stopRisks: [], metrics: null, problem: null, access: null,
 };
 
 let status = NOTHING;
@@ -36,6 +34,8 @@ export function useStatus(): Status {
   return now;
 }
 
+export const useCanWrite = () => (useStatus().access?.role ?? "read") !== "read";
+
 function change(news: Partial<Status>) {
   status = { ...status, ...news };
   for (const listener of listeners) listener(status);
@@ -44,7 +44,6 @@ function change(news: Partial<Status>) {
 /** Rises with each token, so that a late answer to an earlier one changes nothing. */
 let session = 0;
 let isPaused = false;
-let base: { metrics: Metrics; at: number } | null = null;
 let last: Promise<void> = Promise.resolve();
 
 /** Asks the node now, after what is being asked already. */
@@ -62,14 +61,7 @@ async function sample() {
       text("/metrics", signal),
     ]);
     if (mine !== session) return;
-    const [metrics, at, points] = [parse(scraped), performance.now(), [...status.points]];
-    if (!base || at - base.at > INTERVAL_MS / 2) {
-      if (base) points.push(point(base.metrics, metrics, (at - base.at) / 1_000, Date.now() / 1_000));
-      base = { metrics, at };
-    }
-    change({
-      access, cluster, notReady: why, stopRisks: stop.reasons, metrics, points: points.slice(-KEPT_POINTS), problem: null,
-    });
+    change({ access, cluster, notReady: why, stopRisks: stop.reasons, metrics: parse(scraped), problem: null });
   } catch (error) {
     if (mine !== session) return;
     change({ problem: error instanceof ApiError ? error.message : "This node does not answer." });
@@ -86,13 +78,6 @@ export function signedIn() {
   session++;
   isPaused = false;
   return sampleNow();
-}
-
-/** Forgets what the last token was allowed to see. */
-export function signedOut() {
-  pause();
-  base = null;
-  change(NOTHING);
 }
 
 export async function follow() {

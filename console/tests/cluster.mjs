@@ -7,7 +7,7 @@ import { delimiter, join } from "node:path";
 import { existsSync } from "node:fs";
 import { chromium } from "playwright-core";
 
-const BINARY = process.env.LALLY_BINARY ?? new URL("../../target/debug/lally", import.meta.url).pathname;
+export const BINARY = process.env.LALLY_BINARY ?? new URL("../../target/debug/lally", import.meta.url).pathname;
 const PATIENCE_MS = 60_000;
 
 /** Waits until this returns something. */
@@ -58,11 +58,11 @@ export class Node {
     await ended;
   }
 
-  /** Sends Redis commands over one connection. Each is a list of arguments, which are text or buffers. */
+  /** Sends Redis commands over one connection. Each is a list of arguments, which are text, numbers or buffers. */
   async redis(...commands) {
     const socket = connect(this.ports.redis, "127.0.0.1");
     for (const command of [...commands, ["QUIT"]]) {
-      const parts = command.map((part) => Buffer.from(part)).flatMap((part) => [`$${part.length}\r\n`, part, "\r\n"]);
+      const parts = command.map((part) => Buffer.from(typeof part === "number" ? String(part) : part)).flatMap((part) => [`$${part.length}\r\n`, part, "\r\n"]);
       socket.write(Buffer.concat([`*${command.length}\r\n`, ...parts].map((part) => Buffer.from(part))));
     }
     const replies = Buffer.concat(await socket.toArray()).toString();
@@ -95,6 +95,23 @@ export async function cluster(size, args = []) {
   return { nodes, root, stop };
 }
 
+/** A light load of Redis commands in database 9, through each node in turn. Returns a function that ends it. */
+export function load(nodes) {
+  let isStopped = false;
+  const ended = (async () => {
+    for (let round = 0; !isStopped; round++) {
+      const writes = [["INCR", "load:hot"], ["SET", `load:${round % 20}`, "v", "EX", 5]];
+      // Tests kill nodes.
+      await nodes[round % nodes.length].redis(["SELECT", 9], ...writes, ["GET", "load:missing"], ...Array(40).fill(["GET", "load:hot"])).catch(() => {});
+      await new Promise((resolve) => setTimeout(resolve, 400));
+    }
+  })();
+  return () => {
+    isStopped = true;
+    return ended;
+  };
+}
+
 export const inSync = (node, size) =>
   eventually("all members are in sync", async () => {
     const { members } = await node.call("GET", "/cluster");
@@ -106,6 +123,6 @@ export async function browser() {
   const places = process.env.PATH.split(delimiter).flatMap((folder) => names.map((name) => join(folder, name)));
   const executablePath = process.env.CHROMIUM ?? places.find(existsSync);
   if (!executablePath) throw new Error("these tests need Chromium: apt-get install chromium, or set CHROMIUM to its path");
-  const args = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+  const args = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
   return chromium.launch({ executablePath, args });
 }

@@ -2,19 +2,21 @@ import { useState } from "preact/hooks";
 import { type OtherMember, type Setting, call, hasToken, send } from "../api";
 import { duration, number, size } from "../bytes";
 import { nameOf, trouble } from "../health";
-import { value } from "../metrics";
 import { Dialog, Failure, HomeNode, MemberRole, State, useLoad, useTask } from "../parts";
+import type { Route } from "../route";
 import { type Status, sampleNow, useStatus } from "../status";
+import { Table } from "../table";
 import { StopCheck } from "./overview";
 
+const COMPACT_TIMEOUT_MS = 3_600_000;
 const LEVELS = ["off", "error", "warn", "info", "debug", "trace"];
 
 /** A page for each member. This node can tell everything of itself, and what it sees of the others. */
-export function Nodes({ id }: { id: string | undefined }) {
+export function Nodes({ route }: { route: Route }) {
   const status = useStatus();
   const { cluster } = status;
   if (!cluster) return <p>{status.problem ?? "Asking the node …"}</p>;
-  const member = cluster.members.find((member) => member.id === id);
+  const member = cluster.members.find((member) => member.id === route.path[1]);
   const shownId = member?.id ?? cluster.node.id;
   return (
     <>
@@ -43,6 +45,7 @@ function Other({ member, status }: { member: OtherMember; status: Status }) {
         <dt>State</dt><dd><State member={member} /> {what && <>This member {what}.</>}</dd>
         {member.state !== "left" && <><dt>Role</dt><dd><MemberRole member={member} /></dd></>}
         <dt>Id</dt><dd><code>{member.id}</code></dd>
+        <dt>Redis address</dt><dd>{member.redis_addr ?? "none"}</dd>
         <dt>Address for nodes</dt><dd>{member.grpc_addr}</dd>
         <dt>Version</dt><dd>{member.version ?? "unknown"}</dd>
         <dt>Keys</dt><dd>{member.keys === null ? "unknown" : number(member.keys)}</dd>
@@ -77,7 +80,7 @@ function Other({ member, status }: { member: OtherMember; status: Status }) {
 
 function ThisNode({ status }: { status: Status }) {
   const metrics = status.metrics;
-  const of = (name: string) => (metrics ? value(metrics, name) : undefined);
+  const of = (name: string) => metrics?.get(name);
   const bytes = (name: string) => {
     const found = of(name);
     return found === undefined ? "unknown" : size(found);
@@ -90,6 +93,7 @@ function ThisNode({ status }: { status: Status }) {
         <dt>State</dt><dd><State member={status.cluster!.node} /> {status.notReady}</dd>
         <dt>Role</dt><dd><MemberRole member={status.cluster!.node} /></dd>
         <dt>Id</dt><dd><code>{status.cluster!.node.id}</code></dd>
+        <dt>Redis address</dt><dd>{status.cluster!.node.redis_addr ?? "none"}</dd>
         <dt>Address for nodes</dt><dd>{status.cluster!.node.grpc_addr}</dd>
         <dt>Version</dt><dd>{status.cluster!.node.version}</dd>
         <dt>Running for</dt><dd>{duration(1_000 * (of("lally_uptime_seconds") ?? 0))}</dd>
@@ -123,7 +127,7 @@ function Actions() {
           action="Compact"
           onClose={close}
           onConfirm={async () => {
-            const done = await call<{ bytes_before: number; bytes_after: number }>("POST", "/admin/compact");
+            const done = await call<{ bytes_before: number; bytes_after: number }>("POST", "/admin/compact", undefined, AbortSignal.timeout(COMPACT_TIMEOUT_MS));
             setSaid(`The log is compacted: ${size(done.bytes_before)} before, ${size(done.bytes_after)} now.`);
           }}
         >
@@ -189,20 +193,15 @@ function Settings() {
       <h2>Settings</h2>
       <Failure message={failure} />
       <label>Filter<input value={wanted} onInput={(event) => setWanted(event.currentTarget.value)} spellcheck={false} /></label>
-      <div class="scroll" tabIndex={0} role="region" aria-label="Settings">
-        <table>
-          <thead><tr>{["Setting", "Value", "Set by"].map((title) => <th key={title} scope="col">{title}</th>)}</tr></thead>
-          <tbody>
-            {rows.map(([name, { value, source, name: origin }]) => (
-              <tr key={name}>
-                <th scope="row"><code>{name}</code></th>
-                <td>{text(value)}</td>
-                <td>{source}{origin && ` ${origin}`}</td>
-              </tr>
-            ))}
-          </tbody>
-        </table>
-      </div>
+      <Table name="Settings" columns={["Setting", "Value", "Set by"]}>
+        {rows.map(([name, { value, source, name: origin }]) => (
+          <tr key={name}>
+            <th scope="row"><code>{name}</code></th>
+            <td class="text">{text(value)}</td>
+            <td>{source}{origin && ` ${origin}`}</td>
+          </tr>
+        ))}
+      </Table>
     </section>
   );
 }

@@ -1,26 +1,23 @@
-import { useEffect, useState } from "preact/hooks";
-import { type OtherMember, type SlowRequest, call } from "../api";
-import { counted, duration, number, size } from "../bytes";
-import { Chart } from "../chart";
+import { useState } from "preact/hooks";
+import { type Member, type OtherMember, type Point, type SlowRequest, call } from "../api";
+import { counted, duration, milliseconds, number, perSecond, percent, size } from "../bytes";
+import { Chart, type Line } from "../chart";
 import { health, missingCopies, trouble } from "../health";
-import { CALLS, busiest, memory, value } from "../metrics";
-import { Banner, Boundary, HomeNode, MemberRole, State } from "../parts";
+import { memory } from "../metrics";
+import { Banner, Boundary, Failure, HomeNode, MemberRole, State, Switch } from "../parts";
+import { useQuery } from "../query";
 import { type Status, useStatus } from "../status";
+import { Table } from "../table";
 
-const perSecond = (rate: number) => (rate < 10 ? `${Math.round(10 * rate) / 10}/s` : `${number(Math.round(rate))}/s`);
-const percent = (share: number) => `${Math.round(share)} %`;
-const milliseconds = (ms: number) => (ms < 1 ? `${Math.round(1_000 * ms)} µs` : `${Math.round(10 * ms) / 10} ms`);
+const INTERVAL_MS = 5_000;
+const BUSIEST = 4;
 
 export function Overview() {
   const status = useStatus();
-  const { cluster, metrics, points } = status;
+  const { cluster, metrics } = status;
   if (!cluster || !metrics) return <p>{status.problem ?? "Asking the node …"}</p>;
-  const isDiskFull = value(metrics, "lally_log_disk_full") === 1;
-  const missing = missingCopies(value(metrics, "lally_partitions_down"), value(metrics, "lally_partitions_short"));
-  const times = points.map((point) => point.time);
-  // Reads and writes, and what else is in use.
-  const used = CALLS.map((_, at) => at).filter((at) => at < 2 || points.some((point) => point.rates[at]! > 0));
-  const commands = busiest(points, 5);
+  const isDiskFull = metrics.get("lally_log_disk_full") === 1;
+  const missing = missingCopies(metrics.get("lally_partitions_down"), metrics.get("lally_partitions_short"));
   return (
     <>
       <h1>Cluster {cluster.cluster}</h1>
@@ -32,74 +29,85 @@ export function Overview() {
         }
       />
       <Members status={status} />
+      <Boundary><Charts /></Boundary>
       <StopCheck status={status} />
-      <div class="charts">
-        <Chart title="Requests" atLeast={1} names={used.map((at) => CALLS[at]!)} times={times} format={perSecond}
-          rows={used.map((at) => points.map((point) => point.rates[at]!))} />
-        {commands.length > 0 && (
-          <Chart title="Redis commands" atLeast={1} names={commands} times={times} format={perSecond}
-            rows={commands.map((name) => points.map((point) => point.commands.get(name) ?? 0))} />
-        )}
-        <Chart title="Latency" atLeast={0.1} names={["50 %", "99 %"]} times={times} format={milliseconds}
-          rows={[points.map((point) => point.p50), points.map((point) => point.p99)]} />
-        <Chart title="Errors and missed quorums" atLeast={1} names={["failed"]} times={times} format={perSecond}
-          rows={[points.map((point) => point.errors)]} />
-        <Chart title="Memory" atLeast={1_024} names={["used", "of that, garbage"]} times={times} format={size}
-          rows={[points.map((point) => point.memory), points.map((point) => point.garbage)]} />
-        <Chart title="Hit rate" atLeast={100} names={["found"]} times={times} format={percent}
-          rows={[points.map((point) => point.hitRate)]} />
-        <Chart title="Evictions and expiries" atLeast={1} names={["evicted", "expired"]} times={times} format={perSecond}
-          rows={[points.map((point) => point.evicted), points.map((point) => point.expired)]} />
-      </div>
       <Boundary><SlowRequests /></Boundary>
     </>
+  );
+}
+
+const lastMinutes = (points: Point[], minutes: number) => points.filter((point) => point.time_ms > points.at(-1)!.time_ms - 60_000 * minutes);
+
+/** Adds the new points. The old ones stay, because a node that restarts forgets its part of them. */
+async function readHistory(known: Point[] = []): Promise<Point[]> {
+  const last = known.at(-1);
+  const { points } = await call<{ points: Point[] }>("GET", last ? `/history?since=${last.time_ms}` : "/history");
+  return lastMinutes([...known, ...points], 60);
+}
+
+/** The lines of the calls or commands that were used most, in alphabetical order. */
+function busiest(points: Point[], kind: "calls" | "commands"): Line[] {
+  const sums = new Map<string, number>();
+  for (const [name, rate] of points.flatMap((point) => Object.entries(point[kind]))) sums.set(name, (sums.get(name) ?? 0) + rate);
+  const names = [...sums].sort(([, a], [, b]) => b - a).slice(0, BUSIEST).map(([name]) => name);
+  return names.sort().map((name) => [name, (point) => point[kind][name] ?? 0]);
+}
+
+function Charts() {
+  const { value = [], failure } = useQuery(readHistory, [], INTERVAL_MS);
+  const { problem } = useStatus();
+  const [minutes, setMinutes] = useState("60");
+  const points = lastMinutes(value, Number(minutes));
+  const rates = { points, format: perSecond, atLeast: 1 };
+  const [fewest, most] = [Math.min, Math.max].map((pick) => pick(...points.map((point) => point.nodes)));
+  return (
+    <section>
+      <h2>The whole cluster {points.length > 0 && <small>from {fewest !== most && `${fewest} to `}{counted(most!, "node")}</small>}</h2>
+      <Switch label="Last" value={minutes} options={{ 5: "5 minutes", 60: "hour" }} onChange={setMinutes} />
+      {!problem && <Failure message={failure} />}
+      {points.length === 0 ? <p class="muted">Collecting data …</p> : (
+        <div class="charts">
+          <Chart title="Requests" {...rates} lines={[...busiest(points, "calls"), ["failed", (point) => point.errors]]} />
+          <Chart title="Redis commands" {...rates} lines={busiest(points, "commands")} />
+          <Chart title="Latency" points={points} format={milliseconds} atLeast={0.1} lines={[["median", (point) => point.p50_ms], ["p99", (point) => point.p99_ms]]} />
+          <Chart title="Memory of all nodes" points={points} format={size} atLeast={1_024} isBytes
+            lines={[["used", (point) => point.memory_bytes], ["of that, garbage", (point) => point.garbage_bytes]]} />
+          <Chart title="Hit rate" points={points} format={(rate) => percent(100 * rate)} atLeast={1} lines={[["found", (point) => point.hit_rate]]} />
+          <Chart title="Evictions and expiries" {...rates} lines={[["evicted", (point) => point.evicted], ["expired", (point) => point.expired]]} />
+        </div>
+      )}
+    </section>
   );
 }
 
 function Members({ status }: { status: Status }) {
   const cluster = status.cluster!;
   const missing = <span class="muted">–</span>;
+  const row = (member: Member | OtherMember) => {
+    const other = "hints" in member ? member : null;
+    const data = other ? (other.in_sync ? "up to date" : behind(other)) : status.notReady ? "not ready" : "up to date";
+    const offset = other?.clock_offset_ms ?? null;
+    return (
+      <tr key={member.id} class={other && trouble(other) ? "behind" : ""}>
+        <th scope="row"><a href={`#/nodes/${member.id}`}>{member.http_addr}</a> {!other && <span class="muted">this node</span>}</th>
+        <td class="id">{member.redis_addr ?? missing}</td>
+        <td><State member={member} /></td>
+        <td>{member.state === "left" ? missing : <MemberRole member={member} />}</td>
+        <td>{member.state === "left" ? missing : data}</td>
+        <td class="number">{member.keys === null ? missing : number(member.keys)}</td>
+        <td class="number">{member.memory_bytes === null ? missing : size(member.memory_bytes)}</td>
+        <td class="number">{offset === null ? missing : `${offset > 0 ? "+" : ""}${offset} ms`}</td>
+        <td>{member.version ?? missing}</td>
+      </tr>
+    );
+  };
   return (
     <section>
       <h2>Members</h2>
       <HomeNode cluster={cluster} />
-      <div class="scroll" tabIndex={0} role="region" aria-label="Members">
-        <table>
-          <thead>
-            <tr>
-              {["Member", "State", "Role", "Data", "Keys", "Memory", "Clock", "Version"].map((title) => (
-                <th key={title} scope="col">{title}</th>
-              ))}
-            </tr>
-          </thead>
-          <tbody>
-            <tr>
-              <th scope="row">
-                <a href={`#/nodes/${cluster.node.id}`}>{cluster.node.http_addr}</a> <span class="muted">this node</span>
-              </th>
-              <td><State member={cluster.node} /></td>
-              <td><MemberRole member={cluster.node} /></td>
-              <td>{status.notReady ? "not ready" : "up to date"}</td>
-              <td>{number(cluster.keys)}</td>
-              <td>{cluster.node.memory_bytes === null ? missing : size(cluster.node.memory_bytes)}</td>
-              <td>{missing}</td>
-              <td>{cluster.node.version}</td>
-            </tr>
-            {cluster.members.map((member) => (
-              <tr key={member.id} class={trouble(member) ? "behind" : ""}>
-                <th scope="row"><a href={`#/nodes/${member.id}`}>{member.http_addr}</a></th>
-                <td><State member={member} /></td>
-                <td>{member.state === "left" ? missing : <MemberRole member={member} />}</td>
-                <td>{member.state === "left" ? missing : member.in_sync ? "up to date" : behind(member)}</td>
-                <td>{member.keys === null ? missing : number(member.keys)}</td>
-                <td>{member.memory_bytes === null ? missing : size(member.memory_bytes)}</td>
-                <td>{member.clock_offset_ms === null ? missing : `${member.clock_offset_ms > 0 ? "+" : ""}${member.clock_offset_ms} ms`}</td>
-                <td>{member.version ?? missing}</td>
-              </tr>
-            ))}
-          </tbody>
-        </table>
-      </div>
+      <Table name="Members" columns={["Member", "Redis address", "State", "Role", "Data", "#Keys", "#Memory", "#Clock", "Version"]}>
+        {[{ ...cluster.node, keys: cluster.keys }, ...cluster.members].map(row)}
+      </Table>
     </section>
   );
 }
@@ -131,14 +139,7 @@ export function StopCheck({ status }: { status: Status }) {
 }
 
 function SlowRequests() {
-  const [requests, setRequests] = useState<SlowRequest[] | null>(null);
-  useEffect(() => {
-    const load = () =>
-      call<{ requests: SlowRequest[] }>("GET", "/slow-requests").then((found) => setRequests(found.requests), () => {});
-    load();
-    const timer = setInterval(() => !document.hidden && load(), 5_000);
-    return () => clearInterval(timer);
-  }, []);
+  const requests = useQuery(() => call<{ requests: SlowRequest[] }>("GET", "/slow-requests"), [], INTERVAL_MS).value?.requests;
   if (!requests) return null;
   if (requests.length === 0) {
     return (
@@ -158,24 +159,17 @@ function SlowRequests() {
   return (
     <section>
       <h2>Slow requests</h2>
-      <div class="scroll" tabIndex={0} role="region" aria-label="Slow requests">
-        <table>
-          <thead>
-            <tr>{["When", "Call", "Result", "Took", "Mostly waited for"].map((title) => <th key={title} scope="col">{title}</th>)}</tr>
-          </thead>
-          <tbody>
-            {requests.slice(0, 10).map((request, at) => (
-              <tr key={at}>
-                <td>{duration(request.ago_ms)} ago</td>
-                <td>{request.call}</td>
-                <td>{request.code ?? request.status}</td>
-                <td>{number(request.total_ms)} ms</td>
-                <td>{longest(request)[0]} ({number(longest(request)[1])} ms)</td>
-              </tr>
-            ))}
-          </tbody>
-        </table>
-      </div>
+      <Table name="Slow requests" columns={["When", "Call", "Result", "Took", "Mostly waited for"]}>
+        {requests.slice(0, 10).map((request, at) => (
+          <tr key={at}>
+            <td>{duration(request.ago_ms)} ago</td>
+            <td>{request.call}</td>
+            <td>{request.code ?? request.status}</td>
+            <td>{number(request.total_ms)} ms</td>
+            <td>{longest(request)[0]} ({number(longest(request)[1])} ms)</td>
+          </tr>
+        ))}
+      </Table>
     </section>
   );
 }

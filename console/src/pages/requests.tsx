@@ -20,11 +20,11 @@ interface Reply {
 
 const EXAMPLES: Record<string, unknown> = {
   key: "greeting", value: "hello", ttl_ms: 60_000, prefix: "user:", level: "info", id: "0000000000000000",
-  operations: [{ get: { key: "greeting" } }], action: "apply", dry_run: true,
+  operations: [{ get: { key: "greeting" } }], action: "apply", dry_run: true, commands: [["GET", "greeting"]], db: 0,
 };
 
 /** Calls that do not end, or that are too long to show. */
-const LEFT_OUT = ["/watch", "/admin/backup"];
+const LEFT_OUT = ["/watch", "/subscribe", "/admin/backup"];
 
 // Loosely typed: the description is a document.
 function callsOf(description: any): Call[] {
@@ -35,7 +35,7 @@ function callsOf(description: any): Call[] {
       const reference = operation.requestBody?.content?.["application/json"]?.schema?.$ref;
       const schema = reference && description.components.schemas[reference.split("/").at(-1)];
       const required: string[] = [...(schema?.required ?? []), ...(schema?.anyOf?.[0]?.required ?? []), ...Object.keys(schema?.oneOf?.[0]?.properties ?? {})];
-      const names = required.length > 0 ? required : Object.keys(schema?.properties ?? {}).slice(0, 1);
+      const names = required.length > 0 ? required : Object.keys(schema?.properties ?? {}).filter((name) => name in EXAMPLES).slice(0, 1);
       const body = schema ? JSON.stringify(Object.fromEntries(names.map((name) => [name, EXAMPLES[name] ?? ""])), null, 2) : null;
       const options = Object.keys(schema?.properties ?? {});
       calls.push({ method: method.toUpperCase(), path, summary: operation.summary, body, options });

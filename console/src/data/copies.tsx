@@ -2,6 +2,7 @@ import { useEffect, useState } from "preact/hooks";
 import { type Bytes, type Copy, call } from "../api";
 import { number, shown } from "../bytes";
 import { Failure, Time, useTask } from "../parts";
+import { Table } from "../table";
 
 /** What each member holds of the key. */
 export function Copies({ name, canWrite, timestamp }: { name: Bytes; canWrite: boolean; timestamp: string | null }) {
@@ -22,24 +23,17 @@ export function Copies({ name, canWrite, timestamp }: { name: Bytes; canWrite: b
       <h3>Where is it?</h3>
       <Failure message={failure} />
       {copies && (
-        <div class="scroll" tabIndex={0} role="region" aria-label="Copies">
-          <table>
-            <thead>
-              <tr>{["Member", "Copy", "Written", "Expires", "Value"].map((title) => <th key={title} scope="col">{title}</th>)}</tr>
-            </thead>
-            <tbody>
-              {copies.map((copy) => (
-                <tr key={copy.member} class={copy.state === "newest" ? "" : "behind"}>
-                  <th scope="row">{copy.http_addr}</th>
-                  <td>{{ newest: "up to date", behind: "behind", unknown: "unknown" }[copy.state]}</td>
-                  <td>{copy.timestamp ? <Time at={copy.timestamp} /> : "–"}</td>
-                  <td>{copy.expires ? <Time at={copy.expires} /> : "–"}</td>
-                  <td>{copy.error ?? (copy.removed ? "removed" : copy.value === null ? "missing" : shown(copy.value, 40))}</td>
-                </tr>
-              ))}
-            </tbody>
-          </table>
-        </div>
+        <Table name="Copies" columns={["Member", "Copy", "Written", "Expires", "Value"]}>
+          {copies.map((copy) => (
+            <tr key={copy.member} class={copy.state === "newest" ? "" : "behind"}>
+              <th scope="row">{copy.http_addr}</th>
+              <td>{{ newest: "up to date", behind: "behind", unknown: "unknown" }[copy.state]}</td>
+              <td>{copy.timestamp ? <Time at={copy.timestamp} /> : "–"}</td>
+              <td>{copy.expires ? <Time at={copy.expires} /> : "–"}</td>
+              <td class="text">{copy.error ?? (copy.removed ? "removed" : copy.value === null ? "missing" : shown(copy.value, 40))}</td>
+            </tr>
+          ))}
+        </Table>
       )}
       <p class="buttons">
         <button disabled={busy} onClick={load}>Check again</button>

@@ -2,9 +2,10 @@ import { useEffect, useMemo, useState } from "preact/hooks";
 import type { Bytes } from "../api";
 import { hexDump, imageType, isText, size, toArray } from "../bytes";
 import { formatted } from "../json";
-import { Failure, useTask } from "../parts";
+import { Failure, Switch, useTask } from "../parts";
 
-type View = "text" | "json" | "hex" | "image";
+const VIEWS = { text: "Text", json: "JSON", hex: "Hex", image: "Image" };
+type View = keyof typeof VIEWS;
 
 /** More would make the page slow. */
 const SHOWN_BYTES = 256 * 1_024;
@@ -48,15 +49,7 @@ export function Value({ value }: { value: Bytes }) {
   const text = useMemo(() => (view === "hex" ? hexDump(array, limit) : source.slice(0, limit)), [view, array, source, limit]);
   return (
     <div>
-      <fieldset class="views">
-        <legend>Show as</legend>
-        {views.map((name) => (
-          <label key={name}>
-            <input type="radio" name="view" checked={name === view} onChange={() => setChosen(name)} />
-            {{ text: "Text", json: "JSON", hex: "Hex", image: "Image" }[name]}
-          </label>
-        ))}
-      </fieldset>
+      <Switch label="Show as" value={view} options={Object.fromEntries(views.map((name) => [name, VIEWS[name]]))} onChange={setChosen} />
       {view === "image" ? (
         <Image array={array} type={image!} />
       ) : (
