@@ -394,7 +394,7 @@ fn the_cluster_page_has_the_promised_shape() {
     super::ring::wait_joined([&node, &other]);
     assert_eq!(
         client.ask("GET", "/cluster").shape(),
-        "{status,cluster,node{id,grpc_addr,http_addr,state,home,version,keys,memory_bytes},\
+        "{status,cluster,node{id,grpc_addr,http_addr,state,home,home_partitions,redis_addr,version,keys,memory_bytes},\
          members[{id,grpc_addr,http_addr,state,home,home_partitions,redis_addr,hints,in_sync,clock_offset_ms,last_heard_ms,lag_ms,version,keys,memory_bytes}],keys,tombstones,digest,horizon,term}"
     );
 }
@@ -417,6 +417,7 @@ fn fits(schema: &Value, value: &Value, schemas: &Value) -> bool {
     let kind = match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
+        Value::Number(number) if number.is_f64() => "number",
         Value::Number(_) => "integer",
         Value::String(_) => "string",
         Value::Array(_) => "array",
@@ -475,6 +476,8 @@ fn answers_have_the_fields_that_the_description_says_and_no_others() {
         ("Expiry", client.call("POST", "/expire", &json!({"key": "none", "ttl_ms": null}))),
         ("Keys", client.call("POST", "/keys", &json!({"limit": 1}))),
         ("Count", client.call("POST", "/count", &json!({}))),
+        ("Usage", client.call("POST", "/usage", &json!({}))),
+        ("RedisAnswer", client.call("POST", "/redis", &json!({"commands": [["GET", "s"]]}))),
         ("Copies", client.call("POST", "/copies", &key)),
         (
             "Batch",
@@ -493,7 +496,7 @@ fn answers_have_the_fields_that_the_description_says_and_no_others() {
             replies.push((name.rsplit('/').next().unwrap(), client.ask("GET", path)));
         }
     }
-    assert_eq!(replies.len(), 29);
+    assert_eq!(replies.len(), 34);
     for (name, reply) in replies {
         assert!(fits(&schemas[name], &reply.json(), schemas), "{name}: {}", reply.body);
     }

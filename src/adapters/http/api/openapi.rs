@@ -156,6 +156,7 @@ fn errors(route: &Route) -> Vec<Code> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::adapters::http::api::{redis::RedisRequest, usage::UsageRequest};
     use crate::adapters::http::json::option_fields::MAX_TIMEOUT_MS;
     use crate::adapters::http::json::{fields, many_fields};
 
@@ -190,10 +191,11 @@ mod tests {
             "consistency" => json!("confirmed"),
             "id" => json!("00000000000000aF"),
             "level" => json!("warn"),
-            "ttl_ms" | "limit" | "by" => json!(5),
+            "ttl_ms" | "limit" | "by" | "db" => json!(5),
             "if_timestamp" => json!("2026-12-18T15:01:00.000000000Z"),
             "format" => json!("rdb"),
             "if" => json!("later"),
+            "commands" => json!([["PING"]]),
             "cursor" => json!("7"),
             "operations" => json!([{ "get": { "key": "k" } }]),
             _ => json!("text"),
@@ -219,6 +221,8 @@ mod tests {
                 "KeysRequest" => many_fields::parse_listing(&bytes).map(drop),
                 "CountRequest" => many_fields::parse_count(&bytes).map(drop),
                 "ExportRequest" => many_fields::parse_export(&bytes).map(drop),
+                "RedisRequest" => fields::parse::<RedisRequest>(&bytes, "", "").map(drop),
+                "UsageRequest" => fields::parse::<UsageRequest>(&bytes, "", "").map(drop),
                 "CopiesRequest" => fields::parse_copies(&bytes).map(drop),
                 "LogLevelRequest" => fields::parse_level(&bytes).map(drop),
                 "FailoverRequest" => fields::parse_heir(&bytes).map(drop),
@@ -231,7 +235,7 @@ mod tests {
             .iter()
             .filter(|(name, _)| name.ends_with("Request") && *name != "SlowRequest")
             .collect();
-        assert_eq!(requests.len(), 14);
+        assert_eq!(requests.len(), 16);
         for (name, schema) in requests {
             let mut properties = schema["properties"].as_object().unwrap().clone();
             if name == "AddRequest" {
