@@ -96,8 +96,8 @@ fn every_example_of_a_command_succeeds() {
         for host in ["db-1:3000", "db-2:3000", "db-2.internal:3000"] {
             line = line.replace(host, &http);
         }
-        if line == "lally failover" {
-            // It has nobody to give the role to.
+        if line == "lally failover" || line.starts_with("lally forget") {
+            // These need another member. `one_server.rs` and `operators.rs` have one.
             line += " || [ $? = 1 ]";
         }
         if line.starts_with("lally layout ") && line != "lally layout --wait" {
