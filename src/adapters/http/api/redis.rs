@@ -15,6 +15,7 @@ use crate::adapters::clients::metrics::ClientCall;
 use crate::adapters::clients::redis_gateway::CommandHelp;
 use crate::adapters::entry_json::JsonBytes;
 use crate::adapters::http::json::fields::parse;
+use crate::adapters::http::json::option_fields::whole;
 use crate::adapters::http::json::redis_replies::{RedisReplies, RedisReply};
 use crate::adapters::http::json::render::success;
 use crate::adapters::http::request::guard::RequiredAccess;
@@ -36,16 +37,17 @@ const CHECK_TOKEN_EVERY: Duration = Duration::from_secs(1);
 
 const FORM: &str = r#"{"commands": [["SET", "key", "value"], ...]} with 1 to 5000 commands and at most 100000 strings, optionally "db": 0 to 15"#;
 
-/// The number of a Redis database.
+/// The number of a Redis database. In JSON, `2.0` is the same number as `2`.
 #[derive(Clone, Copy, Default, Deserialize)]
-#[serde(try_from = "u32")]
+#[serde(try_from = "f64")]
 pub(super) struct Database(pub(super) u32);
 
-impl TryFrom<u32> for Database {
+impl TryFrom<f64> for Database {
     type Error = String;
 
-    fn try_from(db: u32) -> Result<Self, String> {
-        if db < DATABASES { Ok(Self(db)) } else { Err(format!("there is no database {db}")) }
+    fn try_from(db: f64) -> Result<Self, String> {
+        let known = (0..DATABASES).find(|known| whole(db) == Some(u64::from(*known)));
+        known.map(Self).ok_or_else(|| format!("there is no database {db}"))
     }
 }
 

@@ -166,7 +166,7 @@ impl Visitor<'_> for WholeVisitor {
     clippy::cast_sign_loss,
     reason = "checked to fit"
 )]
-fn whole(number: f64) -> Option<u64> {
+pub(crate) fn whole(number: f64) -> Option<u64> {
     const LARGEST: f64 = (1_u64 << 53) as f64;
     let fits = number.fract() == 0.0 && (0.0..=LARGEST).contains(&number);
     fits.then_some(number as u64)
