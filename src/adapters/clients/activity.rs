@@ -113,7 +113,9 @@ impl Sampler {
         let seconds = before.since.elapsed().as_secs_f64().max(1.0);
         let rate = |count: &u32| f64::from(*count) * f64::from(ONE_IN) / seconds;
         for Window { keys, tokens, .. } in &*windows {
-            all.keys.extend(keys.iter().map(|(key, count)| (key.clone(), rate(count))));
+            // One sample may be the only request for a key.
+            let repeated = keys.iter().filter(|(_, count)| **count > 1);
+            all.keys.extend(repeated.map(|(key, count)| (key.clone(), rate(count))));
             all.tokens.extend(tokens.iter().map(|(name, count)| (name.clone(), rate(count))));
         }
         all

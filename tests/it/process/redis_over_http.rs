@@ -193,7 +193,7 @@ fn tokens_and_the_policy_limit_commands_subscriptions_and_figures() {
     shop.send("POST", "/usage", "{}").failed(403, "forbidden");
     assert_eq!(sum(&shop.usage(json!({"prefix": "app:"}), "types"), "keys"), 1);
     ops.run(&"GET other;".repeat(1_000));
-    let reads = json!({"operations": vec![json!({"get": {"key": "app:1"}}); 200]});
+    let reads = json!({"operations": vec![json!({"get": {"key": "app:1"}}); 500]});
     shop.send("POST", "/batch", &reads.to_string()).succeeded();
     let [all, own] = [reader, shop].map(|it| it.get("/activity"));
     for (list, field, foreign, allowed) in
