@@ -202,8 +202,9 @@ mod tests {
     #[tokio::test]
     async fn events_end_if_one_long_change_or_many_short_ones_exceed_the_memory_for_replies() {
         for (count, bytes) in [(1, 200_000), (20, 10_000)] {
-            let changes =
-                vec![Change::Removed { key: Key::new("k".repeat(bytes)).unwrap() }; count];
+            let (key, value) = (Key::new("k").unwrap(), Value::binary(&vec![0; bytes]));
+            let added = Change::Added { key, value, timestamp: Timestamp::ZERO, expires: None };
+            let changes = vec![added; count];
             assert_eq!(sent(changes.clone(), 100_000).await, "");
             assert!(sent(changes, 300_000).await.ends_with("id: p\n\n"));
         }
