@@ -526,6 +526,17 @@ test("an empty key, a long key, and long values and members are shown and remove
   await done();
 });
 
+test("a page that is too long for one reply has fewer rows, or no values", async () => {
+  await redis(["SELECT", 14], ["RPUSH", "list", ...Array(9).fill("v".repeat(1 << 20))], ["HSET", "hash", "long", "v".repeat(9 << 20)]);
+  const { page, done } = await open(at("data?db=14&key=list"));
+  await press(page, "Next");
+  await hasRows(page, "Elements", [/^7\|v/, /^8\|v/]);
+  await inTree(page, "hash").click();
+  await hasRows(page, "Fields", ["long|open to see it"]);
+  await redis(["SELECT", 14], ["DEL", "list", "hash"]);
+  await done();
+});
+
 test("changes of lists, sorted sets and other databases are shown as they happen", async () => {
   const { page, done } = await open(`${three.nodes[0].url}/console#/live`);
   await page.getByText("Watching.").waitFor();
@@ -665,7 +676,7 @@ test("any call can be tried, and is shown as a command", async () => {
   await visit(page, "Requests");
   await page.getByLabel("Call").selectOption(await page.getByRole("option", { name: "POST /get:" }).getAttribute("value"));
   await page.getByLabel(/Quorum/).fill("majority");
-  const command = page.getByLabel("Command");
+  const command = page.getByLabel("Command", { exact: true });
   await eventually("the command has the quorum", async () => (await command.textContent()).includes('"quorum":"majority"'));
   await page.getByRole("button", { name: "Send" }).click();
   await page.getByText(/HTTP 200 after/).waitFor();

@@ -3,8 +3,8 @@ import { type Bytes, call } from "../api";
 import { counted, fromRaw, isSame, isText, number, percent, shown, size, toRaw } from "../bytes";
 import { foldersOf } from "../data/folders";
 import { DatabaseChoice, Failure, Figure, Form, KeyLink, Select, TypeBadge } from "../parts";
-import { useScan } from "../query";
-import { type KeyType, startingWith } from "../redis";
+import { useQuery, useScan } from "../query";
+import { type KeyType, countKeys, startingWith } from "../redis";
 import { type Route, link, parameter } from "../route";
 import { useStatus } from "../status";
 import { Share, Table } from "../table";
@@ -42,6 +42,7 @@ export function Memory({ route }: { route: Route }) {
   const allowed = useStatus().access?.prefixes ?? [""];
   const [round, setRound] = useState(0);
   const { db } = route;
+  const others = [...(useQuery(countKeys, [round]).value?.keys() ?? [])].filter((other) => other !== db);
   const prefix = parameter(route, "prefix") ?? allowed[0] ?? "";
   const raw = toRaw(prefix);
   const root = allowed.find((root) => raw.startsWith(toRaw(root))) ?? "";
@@ -56,6 +57,7 @@ export function Memory({ route }: { route: Route }) {
         )}
         <button>Scan again</button>
       </Form>
+      {others.length > 0 && <p>This page covers database {db}. Other databases with keys: {others.join(", ")}.</p>}
       {raw && (
         <nav class="tabs" aria-label="Prefix">
           {steps.map((step) => <a href={link("memory", { db, prefix: step })} aria-current={isSame(step, prefix) ? "page" : undefined}>{step ? shown(step) : "All keys"}</a>)}
@@ -118,8 +120,8 @@ function Report({ db, prefix }: { db: number; prefix: Bytes }) {
           </section>
           <section>
             <h2>Largest keys</h2>
-            <Table name="Largest keys" columns={["Key", "Type", "#Memory", "Share"]} limit={10}>
-              {usage.largest.map((row) => <tr><th scope="row" class="text"><KeyLink db={db} name={row.key} /></th><td><TypeBadge type={row.type} /></td>{memory(row)}</tr>)}
+            <Table name="Largest keys" columns={["Key", "Type", "#Memory"]} limit={10}>
+              {usage.largest.map((row) => <tr><th scope="row" class="text"><KeyLink db={db} name={row.key} /></th><td><TypeBadge type={row.type} /></td><td class="number">{size(row.bytes)}</td></tr>)}
             </Table>
           </section>
           <section>

@@ -90,9 +90,9 @@ function Members({ status }: { status: Status }) {
     return (
       <tr key={member.id} class={other && trouble(other) ? "behind" : ""}>
         <th scope="row"><a href={`#/nodes/${member.id}`}>{member.http_addr}</a> {!other && <span class="muted">this node</span>}</th>
-        <td class="id">{member.redis_addr ?? missing}</td>
         <td><State member={member} /></td>
         <td>{member.state === "left" ? missing : <MemberRole member={member} />}</td>
+        <td>{member.redis_addr ?? missing}</td>
         <td>{member.state === "left" ? missing : data}</td>
         <td class="number">{member.keys === null ? missing : number(member.keys)}</td>
         <td class="number">{member.memory_bytes === null ? missing : size(member.memory_bytes)}</td>
@@ -105,7 +105,7 @@ function Members({ status }: { status: Status }) {
     <section>
       <h2>Members</h2>
       <HomeNode cluster={cluster} />
-      <Table name="Members" columns={["Member", "Redis address", "State", "Role", "Data", "#Keys", "#Memory", "#Clock", "Version"]}>
+      <Table name="Members" columns={["Member", "State", "Role", "Redis address", "Data", "#Keys", "#Memory", "#Clock", "Version"]}>
         {[{ ...cluster.node, keys: cluster.keys }, ...cluster.members].map(row)}
       </Table>
     </section>
