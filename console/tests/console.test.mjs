@@ -209,6 +209,20 @@ test("a key is added, changed, given an expiry, renamed and removed", async () =
   await done();
 });
 
+test("an edit keeps the line ends of a value", async () => {
+  await redis(["SET", "mixed", "a\r\nb\nc\rd"]);
+  const { page, done } = await open(`${three.nodes[0].url}/console`);
+  await visit(page, "Data");
+  await search(page, "mixed");
+  await page.getByRole("treeitem", { name: /^mixed/ }).first().click();
+  await press(page, "Edit");
+  await inDialog(page, "Value").fill("a\nb\nnew\nc\nd");
+  await press(page, "Save");
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+  assert.match(await redis(["GET", "mixed"]), /a\r\nb\nnew\rc\rd/);
+  await done();
+});
+
 test("a value that somebody else has changed is not overwritten unseen", async () => {
   await three.nodes[0].call("POST", "/add", { key: "shared", value: "first", quorum: "all" });
   const { page, done } = await open(`${three.nodes[0].url}/console`);
@@ -421,6 +435,11 @@ test("the command line completes, explains and runs commands", async () => {
     ["multi", /^OK$/],
     ["incrby n 9007199254740993", /^QUEUED$/],
     ["exec", /^1\) \(integer\) 9007199254740993$/],
+    ["multi", /^OK$/],
+    ["select 6", /^QUEUED$/],
+    ["exec", /^1\) OK$/],
+    ["exists n", /^\(integer\) 0$/],
+    ["select 5", /^OK$/],
     ["help xinfo", /XINFO GROUPS key/],
   ].entries()) {
     await enter(page, "Command", line);

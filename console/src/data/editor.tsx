@@ -55,16 +55,23 @@ export function Editor({ before, onWritten, onClose }: { before: Cell; onWritten
   );
 }
 
+/** A text area turns all line ends into \n. This keeps those that the user has not touched. */
+function edited(before: string, typed: string): string {
+  if (!before.includes("\r")) return typed;
+  const [old, lines] = [before.split(/(?<=\n|\r(?!\n))/), typed.split(/(?<=\n)/)];
+  const endOf = (line = "") => /\r\n$|[\r\n]$/.exec(line)?.[0];
+  const changed = lines.findIndex((line, at) => line !== old[at]?.replace(/\r\n?/, "\n"));
+  const source = (at: number) => old[changed < 0 || at < changed ? at : Math.max(changed, at + old.length - lines.length)];
+  return lines.map((line, at) => line.replace("\n", endOf(source(at)) ?? endOf(old[0])!)).join("");
+}
+
 /** Text, or the content of a file. */
 export function BytesInput({ label, rows, value, onInput }: { label: string; rows: number; value: Bytes; onInput: (value: Bytes) => void }) {
-  // A text area turns all line ends into \n.
-  const [isCrlf] = useState(() => isText(value) && /\r\n/.test(value) && !/(^|[^\r])\n/.test(value));
-  const typed = (text: string) => onInput(isCrlf ? text.replace(/\n/g, "\r\n") : text);
   const chosen = async (file?: File) => file && onInput(fromArray(new Uint8Array(await file.arrayBuffer())));
   return (
     <>
       {isText(value) ? (
-        <label>{label}<textarea rows={rows} value={value} onInput={(event) => typed(event.currentTarget.value)} spellcheck={false} /></label>
+        <label>{label}<textarea rows={rows} value={value} onInput={(event) => onInput(edited(value, event.currentTarget.value))} spellcheck={false} /></label>
       ) : (
         <p>Binary {label.toLowerCase()} of {size(byteLength(value))}. <button type="button" onClick={() => onInput("")}>Write text instead</button></p>
       )}

@@ -60,7 +60,7 @@ export function Entry({ onReplaced, ...view }: View & { onReplaced: (name: Bytes
             )}
             <button onClick={onChanged}>Reload</button>
             <ChangeExpiry {...view} expires={expires} />
-            <Action label="Rename" fields={[{ label: "New name", value: isText(name) ? name : "" }]} run={rename} />
+            <Action label="Rename" fields={[{ label: "New name", value: isText(name) && !/[\r\n]/.test(name) ? name : "" }]} run={rename} />
             <Action label="Remove key" danger run={remove}>The key <code>{wholeKey(name)}</code> is removed on all nodes.</Action>
           </div>
         </>

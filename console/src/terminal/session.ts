@@ -22,10 +22,14 @@ export class Session {
       if (name === "SELECT" && !isError(reply)) this.db = Number(command[1]);
       return reply!;
     }
-    if (name === "MULTI" || name === "SELECT") return { error: `End the transaction before ${name}, with EXEC or DISCARD.` };
+    if (name === "MULTI") return { error: `End the transaction before ${name}, with EXEC or DISCARD.` };
     if (name === "EXEC" || name === "DISCARD") {
       this.queued = null;
-      return (await pipeline(this.db, [["MULTI"], ...queued, command])).at(-1)!;
+      const replies = (await pipeline(this.db, [["MULTI"], ...queued, command])).at(-1)!;
+      queued.forEach(([word, db], at) => {
+        if (String(word).toUpperCase() === "SELECT" && Array.isArray(replies) && !isError(replies[at])) this.db = Number(db);
+      });
+      return replies;
     }
     // The node checks the command, and discards the open transaction.
     const [, reply] = await pipeline(this.db, [["MULTI"], command]);

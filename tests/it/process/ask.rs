@@ -220,10 +220,12 @@ fn lists_and_sorted_sets_are_printed_in_their_order_and_a_wrong_type_is_named() 
     let at = node.http();
     let commands = serde_json::json!({"commands": [
         ["ZADD", "z", "10", "a", "9", "c", "9", "b", "-inf", "d"], ["LPUSH", "l", "a", "b\nc"], ["SET", "s", "v"],
+        ["XADD", "x", "1-1", "f", "v"], ["XGROUP", "CREATE", "x", "g", "0"],
     ]});
     node.client().call("POST", "/redis", &commands).succeeded();
     assert_eq!(said(at, &["members", "z"]), "d\t-inf\nb\t9\nc\t9\na\t10\n");
     assert_eq!(said(at, &["members", "l"]), "\"b\\nc\"\na\n");
+    assert_eq!(said(at, &["members", "x"]), "1-1\tf\tv\n");
     refused(&ask(at, &["get", "z"]), 1, &["wrong_type", "it is a zset"]);
     refused(&ask(at, &["incr", "l"]), 1, &["it is a list"]);
     refused(&ask(at, &["set", "s", "--member", "m"]), 1, &["it is a string"]);

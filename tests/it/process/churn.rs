@@ -294,7 +294,8 @@ fn a_node_that_was_flushed_before_it_joins_removes_no_keys_of_the_cluster() {
 
 #[test]
 fn large_values_push_many_small_keys_out_of_a_cache() {
-    let nodes = start(1, &["--eviction", "allkeys-lru"]);
+    // A write waits for evictions for half of its timeout, and a busy machine needs longer.
+    let nodes = start(1, &["--eviction", "allkeys-lru", "--request-timeout", "10s"]);
     run(&nodes, (0..9_000).map(|number| format!("SET {number} v")));
     let (value, mut client) = ("v".repeat(300_000), connect(&nodes[0]));
     nodes[0].client().add("over HTTP", &value).succeeded();

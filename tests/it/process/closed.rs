@@ -222,7 +222,9 @@ fn every_call_is_answered_to_whom_it_is_for_and_refused_to_all_others_in_the_cle
     let (ours, theirs) = ("lally-tls/ca.pem", "other/ca.pem");
     let [ours, theirs] = [ours, theirs].map(|ca| config(&setup.dir().join(ca), None));
 
-    let closed = || setup.clone().args(TOKENS).args(["--metrics-need-token"]);
+    // What a node holds must not change by itself.
+    let closed =
+        || setup.clone().args(TOKENS).args(["--metrics-need-token", "--tombstone-grace", "1h"]);
     let elsewhere = HTTP_TLS.map(|arg| arg.replace("n1.", "elsewhere."));
     let plain = closed().args(["--data-dir", "plain"]).start_ready();
     let in_tls = closed().args(["--data-dir", "tls"]).args(HTTP_TLS).start();

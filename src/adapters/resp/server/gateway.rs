@@ -75,6 +75,8 @@ struct Pipeline {
     session: Session,
     replies: Reply,
     count: usize,
+    /// By how many bytes the long replies may grow in JSON.
+    escapes: usize,
 }
 
 impl Gateway {
@@ -143,7 +145,8 @@ impl RedisGateway for Gateway {
             check_access(&client.access(), select, &[]).map_err(refusal)?;
         }
         let replies = Reply::new(&self.services.shared.reply_budget, true);
-        let mut pipeline = Pipeline { session: self.session(client), replies, count: 0 };
+        let mut pipeline =
+            Pipeline { session: self.session(client), replies, count: 0, escapes: 0 };
         pipeline.session.select(db);
         timeout(MAX_TIME, pipeline.run(commands)).await.ok();
         (pipeline.count..commands.len()).for_each(|_| pipeline.replies.error(&TOO_SLOW));
@@ -284,13 +287,20 @@ impl Pipeline {
     async fn collect(&mut self) {
         for reply in take_replies(&mut self.session) {
             let is_long = reply.len() > SHORT_REPLY_BYTES;
+            let escapes = self.escapes
+                + 5 * reply
+                    .iter()
+                    .take(MAX_REPLY_BYTES)
+                    .filter(|it| is_long && it.is_ascii_control())
+                    .count();
             if is_long && self.replies.len() + reply.len() > MAX_REPLY_BYTES {
                 self.replies.error(&TOO_LONG);
-            } else if is_long && !self.replies.reserve(reply.len()) {
+            } else if is_long && !self.replies.reserve(reply.len() + escapes) {
                 self.replies.refused = None;
                 self.replies.error(&NO_ROOM);
             } else {
                 self.replies.append(reply);
+                self.escapes = escapes;
             }
             self.count += 1;
         }

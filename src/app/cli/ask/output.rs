@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::adapters::entry_json::{JsonBytes, JsonValue};
 use crate::app::cli::names;
+use crate::domain::data::stream::StreamEntry;
 use crate::ports::OpKind;
 
 use super::answers::{
@@ -67,7 +68,10 @@ pub(crate) fn member(answer: &MemberAnswer, as_json: bool, is_terminal: bool) ->
     match &answer.value {
         None => name.into(),
         Some(JsonValue::Element(element)) => names::shown(element.as_bytes()).into(),
-        Some(value @ JsonValue::Stream(_)) => names::shown(&value.to_bytes()).into(),
+        Some(JsonValue::Stream(value)) => {
+            let entry = StreamEntry::read(value.as_bytes());
+            entry.fields().fold(entry.id.to_string(), |line, it| line + "\t" + &names::shown(it))
+        }
         Some(value) => format!("{name}\t{}", names::shown(&value.to_bytes())),
     }
 }

@@ -17,6 +17,7 @@ use crate::adapters::http::{Answered, AskError, Remote};
 use crate::app::cli::command_error::CommandError;
 use crate::app::cli::names::{self, KeyArgument, quoted};
 use crate::app::daemon::errors::RunError;
+use crate::domain::ValueKind;
 use crate::ports::OpKind;
 
 use super::answers::{
@@ -173,6 +174,10 @@ impl Asking<'_> {
             let MembersAnswer { status, members, next, message, .. } = parse_response(&answered)?;
             listed += members.len();
             for member in members {
+                let is_state = matches!(&member.value, Some(JsonValue::Stream(it)) if it.kind() == ValueKind::StreamState);
+                if is_state && !self.json {
+                    continue;
+                }
                 let line = output::member(&member, self.json, self.is_terminal);
                 match member.value {
                     // Pages are in the order of the names.
