@@ -362,7 +362,7 @@ impl Node {
     /// Those of [`OpLog::replay`](crate::ports::OpLog::replay). The node must not be started then.
     pub async fn replay(&self) -> Result<Replayed, LogError> {
         let replayed = self.replica.replay().await?;
-        // It was stopped before it had dropped them, and its seed may lead to another cluster.
+        // A crash may have left flush marks. They would remove the keys of a cluster that this node joins.
         if self.members.view().others().next().is_none() {
             self.replica.drop_flush_marks().await;
         }

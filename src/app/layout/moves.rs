@@ -109,7 +109,7 @@ impl Shards {
                 let owners = self.owners_among(*shard, &answers);
                 owners.is_complete() && !owners.may_miss_home()
             };
-            // A new shard gets all that from the old ones, when it catches up.
+            // A shard without partitions gets the clock and the internal keys when it catches up with a move.
             let layout = self.layout();
             if layout.shards().keys().all(|id| is_heard(id) || layout.kept_by(*id).is_empty()) {
                 return true;
@@ -280,7 +280,7 @@ impl Shards {
         if !self.has_copy(it) {
             // Otherwise it would publish the events of expired keys again, as their next home node.
             self.root.replica.end_due(|| false).await;
-            // After the switch, the fence would keep old entries that a power cut has taken from coming again.
+            // If a power cut took old entries after the switch, the fence would refuse them in a repair.
             let synced = timeout(SYNC_TIMEOUT, self.root.replica.log.sync()).await;
             synced.map_err(|_| "waits for its disk")?.map_err(|error| error.to_string())?;
             self.moves.copied.lock().insert(it.id, generation);

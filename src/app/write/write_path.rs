@@ -259,9 +259,8 @@ impl WritePath {
             {
                 if let (Some(shards), Ok(result), true) = (&shards, &mut result, must_spread) {
                     // A quorum of all members says nothing about the owners of one shard.
-                    let spread =
-                        shards.align_all(Some(Step::FetchInternalKeys), request.deadline.at);
-                    if !is_latest || !Box::pin(spread).await {
+                    let (step, deadline) = (Some(Step::FetchInternalKeys), request.deadline.at);
+                    if !is_latest || !Box::pin(shards.align_all(step, deadline)).await {
                         result.answer.verdict = Verdict::Partial;
                     }
                 }

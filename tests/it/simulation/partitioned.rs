@@ -528,6 +528,35 @@ async fn a_flush_is_acknowledged_only_if_it_reaches_every_shard() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn keys_that_have_expired_do_not_expire_again_when_they_move() {
+    let world = World::new(3, TAIL);
+    let run = Run::new(&world, 3);
+    let cluster = &run.cluster;
+    for _ in 0..=COPIES {
+        cluster.start(cluster.add_site()).await;
+        wait(async || run.unready()).await.unwrap();
+    }
+    wait(async || run.unsettled_layout().await).await.unwrap();
+    let node = run.any_node();
+    let [mut writer, mut subscriber] = [(); 2].map(|()| Connection::open(cluster, &node));
+    writer.call(&[&["CONFIG", "SET", "notify-keyspace-events", "Ex"]]).await.unwrap();
+    subscriber.call(&[&["PSUBSCRIBE", "__keyevent*:expired"]]).await.unwrap();
+    for change in [LayoutChange::Remove(node.id), LayoutChange::Add(node.id)].repeat(2) {
+        for key in 0..40 {
+            writer.call(&[&["SET", &key.to_string(), "v", "PX", "100"]]).await.unwrap();
+        }
+        sleep(world.millis(1_000..1_500)).await;
+        run.change(change).await;
+        run.change(LayoutChange::Apply).await;
+        let mut events = 0;
+        while let Ok(Ok(_)) = timeout(Duration::from_secs(4), subscriber.read()).await {
+            events += 1;
+        }
+        assert_eq!(events, 40, "{change:?}");
+    }
+}
+
 /// Six seeds in a row have each kind of run.
 #[test]
 fn moves_lose_and_repeat_nothing() {
