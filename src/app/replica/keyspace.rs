@@ -346,10 +346,12 @@ impl Keyspace {
         self.flip(hash.partition(), &mut partition, effect.digests());
         let entries = |stats: StoreStats| stats.keys + stats.parts + stats.tombstones;
         partition.entries = partition.entries + entries(effect.after) - entries(effect.before);
-        if let Some(records) = partition.records.get_mut(split_database(key.as_bytes()).0 as usize)
+        let [existed, exists] = [effect.before, effect.after].map(|it| it.memory_bytes > 0);
+        if existed != exists
+            && let Some(records) =
+                partition.records.get_mut(split_database(key.as_bytes()).0 as usize)
         {
-            let exists = |stats: StoreStats| u32::from(stats.memory_bytes > 0);
-            *records = *records + exists(effect.after) - exists(effect.before);
+            *records = if exists { *records + 1 } else { *records - 1 };
             if *records <= 1
                 && let Some(is_used) = self.are_used.get(hash.partition().index())
             {
