@@ -1,4 +1,4 @@
-//! Bitmaps: strings that are read and changed bit by bit, in [pages](super::pages). Bit 0 is the highest bit of the first byte.
+//! Bitmaps: strings that are read and changed bit by bit, in pages (`pages.rs`). Bit 0 is the highest bit of the first byte.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! `HyperLogLog`: a string that estimates how many different elements were added to it (Flajolet et al., 2007).
 //!
 //! It has the hash, the estimator and the two string formats of Redis, so counts are equal and values can move between the two.
-//! What is added goes into [pages](super::pages) of registers. A reader of the string gets them merged with the value of the key.
+//! What is added goes into pages of registers (`pages.rs`). A reader of the string gets them merged with the value of the key.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
