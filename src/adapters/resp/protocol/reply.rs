@@ -165,10 +165,20 @@ impl Reply {
     /// If this has only [arguments for a retry](Self::retry_with), returns them and leaves a null.
     pub(crate) fn take_retry(&mut self) -> Option<Vec<Vec<u8>>> {
         self.pieces().flatten().next().filter(|first| **first == RETRY)?;
-        let all = self.pieces().collect::<Vec<_>>().concat();
-        self.truncate(0);
+        let all = self.take();
         self.null_array();
         Some(all.split(|byte| *byte == RETRY).skip(1).map(<[u8]>::to_vec).collect())
+    }
+
+    /// Takes out all that is to be sent. A copy would not count towards the budget, so it is avoided.
+    pub(crate) fn take(&mut self) -> Vec<u8> {
+        let all = if self.shared.is_empty() {
+            std::mem::take(&mut self.bytes)
+        } else {
+            self.pieces().collect::<Vec<_>>().concat()
+        };
+        self.truncate(0);
+        all
     }
 
     /// Counts what was written, even if there is no room.
@@ -440,5 +450,17 @@ mod tests {
     fn an_error_is_one_line() {
         let error = CommandError::from("ERR a\r\nb".to_owned());
         assert_eq!(written(false, |reply| reply.error(&error)), "-ERR a  b\r\n");
+    }
+
+    #[test]
+    fn a_long_reply_is_taken_without_a_copy() {
+        let (budget, long) = (ReplyBudget::default(), Bytes::from(vec![7; 2 * UNCOUNTED_BYTES]));
+        budget.set_max(1 << 20);
+        let mut reply = Reply::new(&budget, true);
+        reply.bulk(&long);
+        let (place, taken) = (reply.bytes.as_ptr(), reply.take());
+        assert_eq!((taken.as_ptr(), reply.len(), budget.used()), (place, 0, 0));
+        reply.shared_bulk(&long);
+        assert_eq!((reply.take(), reply.len()), (taken, 0));
     }
 }

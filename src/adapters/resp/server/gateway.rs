@@ -161,7 +161,7 @@ impl RedisGateway for Gateway {
         let mut session = self.session(client);
         for arguments in commands {
             session.handle(arguments).await;
-            take_replies(&mut session)
+            Replies(session.reply.take().into())
                 .try_for_each(|it| Replies::check(it).map(drop))
                 .map_err(refusal)?;
         }
@@ -285,7 +285,7 @@ impl Pipeline {
 
     /// Keeps the new replies, as far as they fit. Then other clients go first.
     async fn collect(&mut self) {
-        for reply in take_replies(&mut self.session) {
+        for reply in Replies(self.session.reply.take().into()) {
             let is_long = reply.len() > SHORT_REPLY_BYTES;
             let escapes = self.escapes
                 + 5 * reply
@@ -310,12 +310,6 @@ impl Pipeline {
 
 fn command_of(arguments: &[&[u8]]) -> Option<&'static Command> {
     Command::find(arguments.first()?)
-}
-
-fn take_replies(session: &mut Session) -> Replies {
-    let replies = session.reply.pieces().collect::<Vec<_>>().concat();
-    session.reply.truncate(0);
-    Replies(replies.into())
 }
 
 /// What to do instead, if a command changes the token or the protocol, or does not have exactly one reply.
