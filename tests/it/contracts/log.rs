@@ -69,6 +69,17 @@ async fn a_log_that_failed_never_takes_an_append_again() {
 }
 
 #[tokio::test]
+async fn a_log_that_never_syncs_by_itself_does_so_on_request() {
+    let files = Files::new(FsyncPolicy::Never);
+    let life = life(&files).await;
+    for count in 1..=2 {
+        life.log.append(&[write(count, "k", Some("v"))]).await.unwrap();
+        life.log.sync().await.unwrap();
+        assert_eq!(life.log.stats().syncs.count(), count);
+    }
+}
+
+#[tokio::test]
 async fn a_log_on_disk_counts_its_bytes_and_syncs_as_its_policy_says() {
     for policy in [FsyncPolicy::Always, FsyncPolicy::EverySec, FsyncPolicy::Never] {
         let files = Files::new(policy);
