@@ -7,6 +7,7 @@ use super::node::{Node, Setup};
 use super::redis::{REDIS, address};
 use super::redis_client::{Redis, Reply};
 use super::ring;
+use super::turn::Turn;
 use super::wait::{PATIENCE, eventually, is};
 
 /// The most memory that the node has used, in MiB.
@@ -232,6 +233,8 @@ fn a_transaction_may_have_70_000_commands() {
 
 #[test]
 fn large_pops_and_flushes_take_longer_than_the_timeout_and_lose_nothing() {
+    // Without optimization, the pop keeps the cores busy for a good part of the time that a client waits.
+    let _alone = Turn::alone();
     let nodes = ring::start(2, &REDIS);
     let [mut home, mut other] = [0, 1].map(|node| Redis::connect(address(&nodes[node])));
     let fill = |client: &mut Redis, start: &str, value: &str| {

@@ -57,7 +57,8 @@ fn a_disk_that_falls_behind_stops_acknowledgements_and_not_reads() {
     assert_eq!(node.terminate(), Some(0));
 }
 
-/// With a disk that takes six seconds for the twentieth write into the log, which holds the key `there`.
+/// With a disk that takes six seconds for the twentieth write into the log, which holds the key `there`. `strace` counts
+/// for each thread, and several threads write. So the disk may hang later than that, and more than once.
 pub fn hanging(setup: &Setup) -> Setup {
     let (segment, _) = file_with(&setup.data_dir(), "there");
     let segment = segment.display().to_string();
@@ -80,13 +81,15 @@ fn a_disk_that_hangs_in_a_write_holds_up_no_other_request() {
     let mut node = hanging(&setup).start_ready();
     let mut writer = node.client();
     let writing = std::thread::spawn(move || {
-        let began = Instant::now();
-        // The log is written to at least once each time.
-        for n in 0..30 {
-            let write = |part| json!({"key": format!("written {n} {part}"), "value": "2"});
-            writer.pipeline("/add", &[1, 2, 3, 4].map(write));
+        let mut round = 0;
+        for (what, are_taken) in [("the disk hangs", false), ("the disk has caught up", true)] {
+            eventually(what, PATIENCE, || {
+                round += 1;
+                let write = |part| json!({"key": format!("written {round} {part}"), "value": "2"});
+                let replies = writer.pipeline("/add", &[1, 2, 3, 4].map(write));
+                is(replies.iter().all(|it| it.body.contains(r#""success""#)) == are_taken, round)
+            });
         }
-        began.elapsed()
     });
     let mut longest = Duration::ZERO;
     while !writing.is_finished() {
@@ -95,8 +98,7 @@ fn a_disk_that_hangs_in_a_write_holds_up_no_other_request() {
         longest = longest.max(began.elapsed());
     }
     assert!(longest < Duration::from_secs(1), "{longest:?}");
-    let hung = writing.join().unwrap();
-    assert!(hung > Duration::from_secs(5), "the disk did not hang: {hung:?}");
+    writing.join().unwrap();
     assert_eq!(node.terminate(), Some(0));
 }
 
