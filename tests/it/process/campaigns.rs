@@ -20,7 +20,7 @@ const RESULT: &str = "docs/results/one.md";
 const TESTS_THAT_ARE_BUILT: &str = r#"#!/usr/bin/env bash
 filters=()
 for word; do
-    case $word in test | --test | it | -- | --nocapture) ;; *) filters+=("$word") ;; esac
+    case $word in test | --profile | sim | --test | it | -- | --nocapture) ;; *) filters+=("$word") ;; esac
 done
 for result in LALLY_NET_RESULT LALLY_SIM_RESULT LALLY_SYSCALLS_RESULT; do
     [ -z "${!result:-}" ] || writes="$result=$PWD/$RESULT"
@@ -31,7 +31,7 @@ if [ -z "${writes:-}" ]; then
 fi
 exec env -u LALLY_SYSCALLS LALLY_SYSCALLS_ONLY=rename LALLY_SIM_SEEDS=5 LALLY_SIM_GRPC_SEEDS=1 \
     LALLY_NET_RUNS=1 LALLY_NET_SECONDS=8 "$writes" \
-    "$TESTS" --nocapture --skip the_same_seed "${filters[@]}"
+    "$TESTS" --nocapture --skip the_same_seed --skip partitioned --skip three_hundred "${filters[@]}"
 "#;
 
 /// Runs a block that is a campaign, which writes its results here.
@@ -45,7 +45,9 @@ fn run_campaign(block: &str) -> Result<(), String> {
     let tests = std::env::current_exe().unwrap();
     let named = [("CARGO", &cargo), ("TESTS", &tests)];
     let mut env = named.map(|(name, path)| (name, path.display().to_string())).to_vec();
-    env.push(("RESULT", RESULT.to_owned()));
+    // These small runs must not replace the results of a `make` that runs this test.
+    let results = [("RESULT", RESULT), ("RESULTS", "docs/results"), ("MAKEFLAGS", "")];
+    env.extend(results.map(|(name, value)| (name, value.to_owned())));
     run(block, dir.path(), &env)?;
     fs::metadata(dir.path().join(RESULT)).map(drop).map_err(|error| format!("{RESULT}: {error}"))
 }
