@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::app::membership::members::Members;
 use crate::app::replica::keyspace::Keyspace;
 use crate::app::runtime::live_settings::LiveSettings;
-use crate::app::runtime::settings::RequestLimits;
 use crate::app::write::write_path::{Request, WritePath};
 use crate::domain::{
     Eviction, Key, Liveness, Member, MemoryState, MemoryUse, Phase, Pressure, QuorumSpec, Record,
@@ -98,11 +97,7 @@ impl MemoryGuard {
 
     /// The policy that was set at run time, or else that of the configuration.
     pub(crate) fn eviction(&self) -> Eviction {
-        self.eviction_with(&self.live.limits())
-    }
-
-    fn eviction_with(&self, limits: &RequestLimits) -> Eviction {
-        self.store.eviction().unwrap_or(limits.eviction)
+        self.store.eviction().unwrap_or_else(|| self.live.limits().eviction)
     }
 
     /// The memory of this node, with its own limit.
@@ -112,8 +107,7 @@ impl MemoryGuard {
 
     /// The memory of this node, [with the smallest limit in the cluster](MemoryUse::shared).
     pub(crate) fn shared(&self) -> MemoryUse {
-        let (limits, least) = (self.live.limits(), self.least_limit.load(Ordering::Relaxed));
-        self.store.memory(limits.max_memory).shared(least, self.eviction_with(&limits))
+        self.own().shared(self.least_limit.load(Ordering::Relaxed), self.eviction())
     }
 
     /// [Delays](Self::delay) a write that needs memory, and then [checks the garbage](Self::check_garbage). Cancel safe.
@@ -181,16 +175,12 @@ impl MemoryGuard {
 
     /// Whether eviction is on, and can be expected to find keys.
     pub(crate) fn may_evict(&self) -> bool {
-        self.may_evict_with(&self.live.limits())
-    }
-
-    fn may_evict_with(&self, limits: &RequestLimits) -> bool {
-        self.eviction_with(limits) != Eviction::None && !self.evictor.is_stuck()
+        self.eviction() != Eviction::None && !self.evictor.is_stuck()
     }
 
     /// See [`MemoryUse::occupied`].
-    pub(crate) fn occupied(&self, limits: &RequestLimits, is_home: bool) -> Option<u64> {
-        self.store.memory(limits.max_memory).occupied(self.may_evict_with(limits), is_home)
+    pub(crate) fn occupied(&self, is_home: bool) -> Option<u64> {
+        self.own().occupied(self.may_evict(), is_home)
     }
 
     /// A client of this node has read a key. If another node evicts, it is told of that a moment later.

@@ -77,18 +77,16 @@ struct KeyCounts {
     by_partition: OnceLock<Box<[AtomicU32]>>,
 }
 
-/// It is rarely in a CPU cache. So what every write needs comes first, beside the lock.
 #[derive(Default)]
-#[repr(C)]
 struct PartitionState {
+    digests: Digests,
     /// About how many entries it has.
     entries: u64,
+    /// How many records each database has in it.
+    records: [u32; DATABASES as usize],
     /// While a recount or a [`Frozen`] needs them: what the records that have changed were when it began.
     before_recount: Earlier,
     before_freeze: Earlier,
-    digests: Digests,
-    /// How many records each database has in it.
-    records: [u32; DATABASES as usize],
 }
 
 type Earlier = Option<BTreeMap<Key, Record>>;
@@ -393,9 +391,7 @@ impl Keyspace {
     }
 
     fn flip(&self, partition: Partition, state: &mut PartitionState, by: &Digests) {
-        // Most writes change one bucket. To touch the others would cost cache misses.
-        let changed = state.digests.iter_mut().zip(by).filter(|(_, by)| **by != 0);
-        changed.for_each(|(digest, by)| *digest ^= by);
+        state.digests.iter_mut().zip(by).for_each(|(digest, by)| *digest ^= by);
         if let Some(group) = self.groups.get(partition.index() / GROUP_PARTITIONS) {
             group.fetch_xor(by.iter().fold(0, |all, one| all ^ one), Ordering::Relaxed);
         }

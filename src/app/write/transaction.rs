@@ -330,7 +330,7 @@ impl<'a, 'l> StoreTransaction<'a, 'l> {
         }
         let Some(max_memory) = self.limits.max_memory.as_bytes() else { return Ok(()) };
         let fits = || {
-            let occupied = self.path.memory.occupied(&self.limits, self.is_home);
+            let occupied = self.path.memory.occupied(self.is_home);
             let occupied = occupied.map(|live| if self.has_flushed { 0 } else { live });
             fits(occupied.map_or(0, |live| live.saturating_add(self.written_bytes.0)))
         };
