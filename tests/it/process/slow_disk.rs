@@ -81,7 +81,7 @@ fn a_disk_that_hangs_in_a_write_holds_up_no_other_request() {
     let mut node = hanging(&setup).start_ready();
     let mut writer = node.client();
     let writing = std::thread::spawn(move || {
-        let mut round = 0;
+        let (began, mut round) = (Instant::now(), 0);
         for (what, are_taken) in [("the disk hangs", false), ("the disk has caught up", true)] {
             eventually(what, PATIENCE, || {
                 round += 1;
@@ -90,6 +90,7 @@ fn a_disk_that_hangs_in_a_write_holds_up_no_other_request() {
                 is(replies.iter().all(|it| it.body.contains(r#""success""#)) == are_taken, round)
             });
         }
+        began.elapsed()
     });
     let mut longest = Duration::ZERO;
     while !writing.is_finished() {
@@ -98,7 +99,8 @@ fn a_disk_that_hangs_in_a_write_holds_up_no_other_request() {
         longest = longest.max(began.elapsed());
     }
     assert!(longest < Duration::from_secs(1), "{longest:?}");
-    writing.join().unwrap();
+    let hung = writing.join().unwrap();
+    assert!(hung > Duration::from_secs(5), "the disk did not hang: {hung:?}");
     assert_eq!(node.terminate(), Some(0));
 }
 
