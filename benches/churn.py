@@ -1,41 +1,33 @@
-#!/usr/bin/env python3
-"""Checks that queues, sliding windows and caches run in constant memory, and that Lally counts its memory honestly.
+"""Checks that a queue, a sliding window and a cache run in constant memory while a node is killed.
 
-    benches/churn.py [--parts queue window cache floors honest] [--minutes 30] [--out docs/results/churn.md]
+queue   numbered jobs pass a list with a backlog of 1,000. The primary is killed.
+window  a sorted set holds the last 10,000 events. Another node is killed.
+cache   SET and DEL of more keys than fit, with allkeys-lru. The primary is killed.
 
-queue   numbered jobs pass a list with a backlog of 1,000. The home node is killed.
-window  a sorted set holds the last 10,000 events. Another member is killed.
-cache   SET and DEL of more keys than fit, with allkeys-lru. The home node is killed.
-floors  the memory that 1,000,000 elements leave in a queue, while a member is down and is not given up.
-honest  used_memory beside the growth of resident memory for each shape of data, and what FLUSHALL gives back.
-
-The first three parts each have three nodes with majority quorums. One node is down for the middle third of the time.
+Each part has three nodes with majority quorums. One node is down for the middle third of the time.
 The client sends a pipeline to each node in turn. A write that got an error or no reply may take effect at any later time,
-unless the error says that it was refused. All chosen parts run at the same time.
+unless the error says that it was refused. All parts run at the same time.
 """
 
-import argparse
 import collections
 import concurrent.futures
 import contextlib
-import functools
 import itertools
 import random
-import sys
 import threading
 import time
 
-sys.dont_write_bytecode = True  # No __pycache__ beside the scripts.
-import cluster
-from connection import Connection, Error
-from report import add_options, finish, run_part
+from harness import MAJORITY, Connection, Error, becomes_true, start_nodes
 
+NEEDS, PAGE, CONCURRENT = [], "under-load.md", True
+# At the small size, too, the cache is full before the kill, and the killed node needs a full resync.
+OPTIONS = {"minutes": (30.0, 2.75, "of load"), "rate": (5_000, 2_500, "writes a second in each part"),
+           "max-memory": ("64MiB", "16MiB", "of each node"), "min-absence": ("1m", "5s", "of each node")}
 MIB = 1 << 20
 WRITES_AT_ONCE = 100
 PERIODS = 15  # Rows in the table of memory. The last fifth of them must not exceed the others by much.
 BEFORE, DOWN, AFTER = range(3)
-GIVEN_UP = "no longer waiting for this member"
-MAX_FLUSH_SECONDS, IDLE_SECONDS = 0.1, 8
+FULL_RESYNC = "no longer waiting for this node"
 
 
 def is_unknown(reply):
@@ -44,13 +36,11 @@ def is_unknown(reply):
 
 
 def read_locally(node, commands):
-    with contextlib.closing(Connection(node)) as connection:
-        connection.call("READONLY")
-        return connection.run(commands)
+    return node.run(["READONLY", *commands])[1:]
 
 
 def info(node, field):
-    with contextlib.closing(Connection(node)) as connection:
+    with Connection(node) as connection:
         return connection.info(field)
 
 
@@ -80,7 +70,7 @@ class Client:
 
 
 class Queue:
-    TITLE, OPTIONS, KILLS_HOME = "A queue", [], True
+    FLAGS, KILLS_PRIMARY = [], True
     BACKLOG = 1_000
 
     def __init__(self):
@@ -120,7 +110,7 @@ class Queue:
 
 
 class Window:
-    TITLE, OPTIONS, KILLS_HOME = "A sliding window", [], False
+    FLAGS, KILLS_PRIMARY = [], False
     SIZE = 10_000
 
     def __init__(self):
@@ -153,7 +143,7 @@ class Window:
 class Cache:
     """Each write has a new version. A read must find nothing, or the version of the last write."""
 
-    TITLE, OPTIONS, KILLS_HOME = "A cache", ["--eviction", "allkeys-lru"], True
+    FLAGS, KILLS_PRIMARY = ["--eviction", "allkeys-lru"], True
     KEYS, VALUE_BYTES = 500_000, 200
     # These keys are written until the kill, deleted while the node is down, and only read after that.
     WATCHED = range(KEYS, KEYS + 1_000)
@@ -230,9 +220,9 @@ class Run:
                 self.resident[node][period] = max(self.resident[node][period], node.resident_bytes())
                 self.used[node][period] = max(self.used[node][period], info(node, "used_memory"))
 
-    def kill_and_restart(self, kills_home):
+    def kill_and_restart(self, kills_primary):
         time.sleep(self.seconds / 3)
-        victim = find_node(self.nodes, kills_home)
+        victim = find_node(self.nodes, kills_primary)
         victim.kill()
         self.client.up, self.phase = [node for node in self.nodes if node is not victim], DOWN
         time.sleep(max(0, self.seconds * 2 / 3 - self.elapsed()))
@@ -242,15 +232,14 @@ class Run:
         return victim
 
 
-def find_node(nodes, is_home):
-    return max(nodes, key=lambda node: node.get("/cluster")["node"]["home"] == is_home)
+def find_node(nodes, is_primary):
+    return max(nodes, key=lambda node: node.is_primary() == is_primary)
 
 
 def wait_for_equal_digests(nodes):
     """Returns whether they became equal, and a text for the report."""
     begun = time.monotonic()
-    with contextlib.suppress(SystemExit):
-        cluster.wait_until("equal digests", lambda: len({node.get("/cluster")["digest"] for node in nodes}) == 1, 180)
+    if becomes_true(lambda: len({node.get("/cluster")["digest"] for node in nodes}) == 1, 180):
         return True, f"after {time.monotonic() - begun:.0f} s"
     return False, "not within 180 s"
 
@@ -259,30 +248,29 @@ def list_errors(client):
     return "; ".join(f"{count:,} times `{kind}`" for kind, count in client.errors.most_common()) or "none"
 
 
-def churn(kind, report, arguments):
-    with contextlib.ExitStack() as stack:
-        nodes = cluster.start_nodes(stack, arguments, 3, [*cluster.MAJORITY, "--max-memory", arguments.max_memory, *kind.OPTIONS])
-        workload, run = kind(), Run(nodes, arguments.minutes * 60)
-        try:
-            with concurrent.futures.ThreadPoolExecutor(4) as threads, contextlib.ExitStack() as stop:
-                stop.callback(run.is_done.set)
-                samplers, load = [threads.submit(run.sample, node) for node in nodes], threads.submit(run.load, workload, arguments.rate)
-                victim = run.kill_and_restart(kind.KILLS_HOME)
-                load.result()
-            for sampler in samplers:
-                sampler.result()
-        finally:
-            report.text(f"## {kind.TITLE}")
-            report_periods(report, run)
-        report.text(f"Three nodes with `--max-memory {arguments.max_memory}` and majority quorums. Node {nodes.index(victim) + 1}, "
-                    f"{'the home node' if kind.KILLS_HOME else 'not the home node'}, was killed and was down for the middle third. "
-                    f"{sum(GIVEN_UP in node.output() for node in nodes)} nodes logged that they gave it up. "
-                    f"The slowest pipeline took {run.client.longest_wait:.2f} s. Errors: {list_errors(run.client)}.")
-        report.table("check", "seen", "holds")
-        check_load(report, run, arguments.rate)
-        are_equal, when = wait_for_equal_digests(nodes)
-        report.check(are_equal, "the digests are equal in the end", when)
-        workload.check(report, nodes)
+def churn(workload, stack, report, options):
+    flags = ["--max-memory", options.max_memory, "--min-absence", options.min_absence]
+    nodes = start_nodes(stack, options, 3, [*MAJORITY, *flags, *workload.FLAGS])
+    run = Run(nodes, options.minutes * 60)
+    try:
+        with concurrent.futures.ThreadPoolExecutor(4) as threads, contextlib.ExitStack() as stop:
+            stop.callback(run.is_done.set)
+            samplers, load = [threads.submit(run.sample, node) for node in nodes], threads.submit(run.load, workload, options.rate)
+            victim = run.kill_and_restart(workload.KILLS_PRIMARY)
+            load.result()
+        for sampler in samplers:
+            sampler.result()
+    finally:
+        report_periods(report, run)
+    report.text(f"Three nodes with `{' '.join(flags)}` and majority quorums. Node {nodes.index(victim) + 1}, "
+                f"{'the primary' if workload.KILLS_PRIMARY else 'not the primary'}, was killed and was down for the middle third. "
+                f"{sum(FULL_RESYNC in node.output() for node in nodes)} nodes logged that they stopped waiting for it. "
+                f"The slowest pipeline took {run.client.longest_wait:.2f} s. Errors: {list_errors(run.client)}.")
+    report.table("check", "seen", "holds")
+    check_load(report, run, options.rate)
+    are_equal, when = wait_for_equal_digests(nodes)
+    report.check(are_equal, "the digests are equal in the end", when)
+    workload.check(report, nodes)
 
 
 def report_periods(report, run):
@@ -302,115 +290,19 @@ def check_load(report, run, rate):
                  ", ".join(f"{early / MIB:.0f} to {late / MIB:.0f} MiB" for early, late in peaks))
 
 
-def floors(report, arguments):
-    report.text("## A queue while a member is down")
-    with contextlib.ExitStack() as stack:
-        nodes = cluster.start_nodes(stack, arguments, 3, [*cluster.MAJORITY, "--min-absence", "24h"])
-        client, queue, victim = Client(nodes), Queue(), find_node(nodes, is_home=False)
-        for _ in range(10):
-            queue.step(client, BEFORE, 1_000)
-        victim.kill()
-        client.up = [node for node in nodes if node is not victim]
-        measure = lambda: [(info(node, "used_memory"), node.resident_bytes()) for node in client.up]
-        samples, popped = [measure()], queue.popped
-        for number in range(arguments.elements // 500):
-            queue.step(client, DOWN, 1_000)
-            if number % 20 == 0:
-                samples.append(measure())
-        samples.append(measure())
-        report.text(f"Three nodes with majority quorums. {queue.popped - popped:,} elements passed a queue with a backlog of "
-                    f"{Queue.BACKLOG:,}. Errors: {list_errors(client)}.")
-        report.table("check", "seen", "holds")
-        report.check(not client.errors, "no write fails", f"{client.errors.total():,}")
-        for node, its_samples in zip(client.up, zip(*samples)):
-            used, resident = (max(column) - column[0] for column in zip(*its_samples))
-            report.check(used < 1_000_000, f"`used_memory` of node {nodes.index(node) + 1} grows by less than 1 MB",
-                         f"{used:,} bytes; resident memory grows by {resident / 1e6:.1f} MB")
-        warnings = sum(node.output().count(GIVEN_UP) for node in nodes)
-        report.check(not warnings, "the member is not given up", f"{warnings} warnings")
-        victim.start()
-        are_equal, when = wait_for_equal_digests(nodes)
-        report.check(are_equal, "the member returns, and the digests become equal", when)
-        queue.check(report, nodes)
+def queue(*context):
+    """A queue"""
+    churn(Queue(), *context)
 
 
-def each(form):
-    return lambda numbers: [form.format(number) for number in numbers]
+def window(*context):
+    """A sliding window"""
+    churn(Window(), *context)
 
 
-def together(start, form):
-    return lambda numbers: [" ".join([start, *map(form.format, numbers)])]
+def cache(*context):
+    """A cache"""
+    churn(Cache(), *context)
 
 
-def strings(size):
-    return together("MSET", "key:{0:012} " + "x" * size)
-
-
-CACHE = "a cache after much eviction"
-# A name, the rough size of an item in bytes, and a function that gives the commands for some numbers.
-SHAPES = [
-    ("strings of 16 bytes", 115, strings(16)),
-    ("strings of 100 bytes", 180, strings(100)),
-    ("strings of 1 KB", 1_100, strings(1_000)),
-    ("strings of 100 KB", 100_000, strings(100_000)),
-    ("strings of 100 bytes with a TTL", 200, each("SET key:{0:012} " + "x" * 100 + " EX 9000")),
-    ("hashes of 10 fields", 390, each("HSET key:{0:012} " + " ".join(f"field:{n} sixteen-bytes-16" for n in range(10)))),
-    ("one hash", 55, together("HSET large", "field:{0:012} sixteen-bytes-16")),
-    ("one set", 35, together("SADD large", "member:{0:012}")),
-    ("one sorted set", 75, together("ZADD large", "{0} member:{0:012}")),
-    ("one list", 30, together("RPUSH large", "element:{0:012}")),
-    ("tombstones", 100, lambda numbers: strings(16)(numbers) + together("DEL", "key:{0:012}")(numbers)),
-    (CACHE, 60, strings(100)),  # About three times what fits.
-]
-
-
-def honest(report, arguments):
-    report.text("## Counted and resident memory")
-    report.text("One node, in MB above the empty node. `used_memory` must be within a fifth of the resident memory. `FLUSHALL` must reply "
-                f"within {MAX_FLUSH_SECONDS * 1e3:.0f} ms. After {IDLE_SECONDS} idle seconds, at most a fifth of it may remain.")
-    report.table("data", "items written", "`used_memory`", "resident", "ratio", "`FLUSHALL`", "resident after it", "holds")
-    for name, item_bytes, commands in [shape for shape in SHAPES if any(part in shape[0] for part in arguments.only)]:
-        options = ["--max-memory", f"{arguments.megabytes}MiB", "--eviction", "allkeys-lru"] if name == CACHE else ["--tombstone-grace", "1h"]
-        count, at_once = arguments.megabytes * 1_000_000 // item_bytes, max(1, min(200, 100_000 // item_bytes))
-        with contextlib.ExitStack() as stack:
-            node = cluster.Node(stack, arguments.lally, options)
-            connection = Connection(node)
-            # So that buffers and code are in memory already.
-            for _ in range(20):
-                connection.run(commands(range(at_once)))
-            time.sleep(2)
-            used_before, resident_before = connection.info("used_memory"), node.resident_bytes()
-            for first in range(0, count, at_once):
-                connection.run(commands(range(first, min(first + at_once, count))))
-            time.sleep(2)
-            used, resident = connection.info("used_memory") - used_before, node.resident_bytes() - resident_before
-            begun = time.monotonic()
-            connection.call("FLUSHALL")
-            seconds = time.monotonic() - begun
-            time.sleep(IDLE_SECONDS)
-            left = node.resident_bytes() - resident_before
-        holds = abs(used - resident) <= resident / 5 and seconds <= MAX_FLUSH_SECONDS and left <= resident / 5
-        report.check(holds, name, f"{count:,}", f"{used / 1e6:.1f}", f"{resident / 1e6:.1f}", f"{used / max(resident, 1):.2f}",
-                     f"{seconds * 1e3:,.1f} ms", f"{left / 1e6:.1f}")
-
-
-def main():
-    parts = {kind.__name__.lower(): functools.partial(churn, kind) for kind in (Queue, Window, Cache)}
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", 1)[0])
-    parser.add_argument("--parts", nargs="+", choices=[*parts, "floors", "honest"], default=list(parts))
-    parser.add_argument("--minutes", type=float, default=30, help="of the queue, the window and the cache")
-    parser.add_argument("--rate", type=int, default=5_000, help="their writes a second")
-    parser.add_argument("--max-memory", default="64MiB", help="of their nodes")
-    parser.add_argument("--elements", type=int, default=1_000_000, help="that pass the queue, for floors")
-    parser.add_argument("--megabytes", type=int, default=100, help="of each shape of data, for honest")
-    parser.add_argument("--only", nargs="+", default=[""], metavar="TEXT", help="only shapes of data that contain this")
-    add_options(parser)
-    arguments = parser.parse_args()
-    parts |= {"floors": floors, "honest": honest}
-    with concurrent.futures.ProcessPoolExecutor(len(arguments.parts)) as processes:
-        reports = list(processes.map(run_part, [parts[part] for part in arguments.parts], itertools.repeat(arguments)))
-    finish("Memory", reports, arguments)
-
-
-if __name__ == "__main__":
-    main()
+PARTS = [queue, window, cache]

@@ -1,8 +1,8 @@
-#!/usr/bin/env python3
-"""Has a path become slower? Counts the instructions of each path of benches/paths.rs, here and at
-another revision, and fails if one takes a tenth more.
+"""The instructions of each path of benches/paths.rs, here and at another revision.
 
-    benches/compare.py [--base main] [--most 1.10] [--only NAME ...]
+It fails if a path takes a tenth more.
+
+    benches/run compare [--base main] [--most 1.10] [--only NAME ...]
 
 Instructions are counted by callgrind: they hardly differ from run to run, as times do. A path is
 taken so often and twice as often: the difference is without its preparation.
@@ -17,7 +17,8 @@ import subprocess
 import sys
 import tempfile
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+from harness import ROOT
+
 TARGET = ROOT / "target" / "compare"
 
 # How often a path is taken. Those that take longest need to be taken least.
@@ -70,12 +71,12 @@ def each(program, path):
     return count if count * times >= STEADY else taken(min(int(STEADY / max(count, 1)), MOST_TIMES))
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", 1)[0])
+def main(argv):
+    parser = argparse.ArgumentParser("benches/run compare", description=__doc__.split("\n", 1)[0])
     parser.add_argument("--base", default="main", help="the revision to compare with")
     parser.add_argument("--most", type=float, default=1.10, help="a ratio above this fails")
     parser.add_argument("--only", nargs="+", help="these paths")
-    arguments = parser.parse_args()
+    arguments = parser.parse_args(argv)
     tree = TARGET / "base"
     if not tree.exists():
         run("git", "worktree", "prune", cwd=ROOT)
@@ -94,7 +95,3 @@ def main():
             slower.append(f"{path} ({ratio:.2f})")
     if slower:
         sys.exit(f"slower than {arguments.most}: {', '.join(slower)}")
-
-
-if __name__ == "__main__":
-    main()

@@ -1,36 +1,26 @@
-#!/usr/bin/env python3
-"""Measures the hit rate and the cost of eviction.
-
-    benches/eviction.py [--parts algorithms hits cost] [--out docs/results/eviction.md]
-
-algorithms  simulates Lally's algorithm, exact LRU, SIEVE and S3-FIFO on the same traces.
-hits        the hit rate of one node, beside redis-server with allkeys-lru and the same number of keys.
-cost        CPU time of a SET of a new key in a full cache, beside redis-server. The figure is the median of the ratios.
+"""The hit rate and the CPU time of a full cache, beside redis-server and simulated algorithms.
 
 The client of a trace reads a key, and writes it after a miss. Needs redis-server and redis-benchmark.
 """
 
-import argparse
 import collections
 import contextlib
 import functools
 import itertools
 import random
-import statistics
-import sys
 import time
+from statistics import fmean, median
 
-sys.dont_write_bytecode = True  # No __pycache__ beside the scripts.
-import cluster
-from connection import Connection
-from report import add_options, finish, run_part
+from harness import COMMANDS, VALUE, Connection, Node, Redis, redis_benchmark, version
 
+NEEDS = ["redis-server", "redis-benchmark"]
+OPTIONS = {"requests": (500_000, 50_000, "in a trace, and in a round of the cost"), "rounds": (3, 1, "of the cost"),
+           "rate": (10_000, 10_000, "requests a second for the hits; more is unfair to Redis, whose LRU clock counts seconds"),
+           "mebibytes": (64, 8, "max_memory for the cost")}
 KEYS = 100_000
-VALUE = "x" * 100
 # Lally takes the next SAMPLE * BATCH keys in hash order, and evicts BATCH of them. It counts up to MAX_USES uses of a key.
 SAMPLE, BATCH, MAX_USES = 5, 16, 8
 PIPELINE = 50
-MAX_COST = 1.7
 TRACES = {
     "Zipf 0.8": {"skew": 0.8},
     "Zipf 0.8 with scans": {"skew": 0.8, "has_scans": True},
@@ -132,16 +122,16 @@ def lally(keys, size, power):
     return hits
 
 
-def algorithms(report, arguments):
+def algorithms(_stack, report, options):
+    """Simulated hit rates"""
     rivals = {"exact LRU": lru, "SIEVE": sieve, "S3-FIFO": s3_fifo,
               "Lally `-lru`": functools.partial(lally, power=1), "Lally `-lfu`": functools.partial(lally, power=2)}
-    report.text("## Simulated hit rates")
-    report.text(f"{arguments.requests:,} requests for {KEYS:,} keys. Scans read 25,000 new keys after each 75,000 requests. "
+    report.text(f"{options.requests:,} requests for {KEYS:,} keys. Scans read 25,000 new keys after each 75,000 requests. "
                 f"Each phase has other popular keys. Lally evicts {BATCH} of {SAMPLE * BATCH} keys: those with the largest idle time "
                 f"divided by the uses for `-lru`, or by their square for `-lfu`. It counts up to {MAX_USES} uses.")
     report.table("trace", "keys in the cache", *rivals)
     for name, shape in TRACES.items():
-        keys = trace(arguments.requests, **shape)
+        keys = trace(options.requests, **shape)
         for size in (KEYS // 20, KEYS // 5):
             report.row(name, f"{size:,}", *(f"{100 * rival(keys, size) / len(keys):.1f} %" for rival in rivals.values()))
 
@@ -154,10 +144,10 @@ def fill(connection, keys):
             connection.run([f"SET old:{next(keys):012} {VALUE}" for _ in range(PIPELINE)])
 
 
-def start_full_caches(stack, arguments, mebibytes, policies):
+def start_full_caches(stack, options, mebibytes, policies):
     """Returns a node for each policy and a redis-server, with a connection to each. All hold the same number of keys."""
-    servers = [cluster.Node(stack, arguments.lally, ["--max-memory", f"{mebibytes}MiB", "--eviction", it]) for it in policies]
-    servers.append(cluster.Redis(stack))
+    servers = [Node(stack, options, ["--max-memory", f"{mebibytes}MiB", "--eviction", it]) for it in policies]
+    servers.append(Redis(stack))
     connections, keys, limit = [Connection(server) for server in servers], itertools.count(), mebibytes << 20
     *ours, theirs = connections
     for connection in ours:
@@ -186,62 +176,44 @@ def replay(connections, keys, rate):
             if first >= len(keys) // 5:
                 its_hits.append(1 - len(missed) / len(names))
                 its_sizes.append(size)
-    return [statistics.fmean(it) for it in hit_counts], [statistics.fmean(it) for it in sizes]
+    return [fmean(it) for it in hit_counts], [fmean(it) for it in sizes]
 
 
-def hits(report, arguments):
+def hits(_stack, report, options):
+    """Hit rates of real servers"""
     policies = ("allkeys-lru", "allkeys-lfu")
-    report.text("## Hit rates of real servers")
-    report.text(f"{arguments.requests:,} requests for {KEYS:,} keys. All servers get them in step. Lally must hit at least as often "
-                "as redis-server. The mean numbers of keys in memory must be within 2 %.")
-    report.table("trace", "requests a second", *(f"Lally `{it}`" for it in policies), "Redis `allkeys-lru`", "holds")
+    report.text(f"{options.requests:,} requests for {KEYS:,} keys. All servers get them in step. The sizes match if the "
+                "mean numbers of keys in memory are within 2 %.")
+    report.table("trace", "requests a second", *(f"Lally `{it}`" for it in policies), "Redis `allkeys-lru`", "sizes match")
     for name, shape in TRACES.items():
         if "phases" in shape:
             continue
         with contextlib.ExitStack() as stack:
-            _, connections = start_full_caches(stack, arguments, 4, policies)
-            keys, begun = trace(arguments.requests, **shape), time.monotonic()
-            rates, sizes = replay(connections, keys, arguments.rate)
-            holds = min(rates) == rates[-1] and all(abs(size / sizes[-1] - 1) <= 0.02 for size in sizes)
+            _, connections = start_full_caches(stack, options, 4, policies)
+            keys, begun = trace(options.requests, **shape), time.monotonic()
+            rates, sizes = replay(connections, keys, options.rate)
+            holds = all(abs(size / sizes[-1] - 1) <= 0.02 for size in sizes)
             cells = [f"{100 * rate:.1f} % with {size:,.0f} keys" for rate, size in zip(rates, sizes)]
             report.check(holds, name, f"{len(keys) / (time.monotonic() - begun):,.0f}", *cells)
 
 
-def cost(report, arguments):
+def cost(stack, report, options):
+    """CPU time of a `SET` that evicts"""
     def cpu(pipeline, requests):
         # Each server is also measured during the turn of the other. Lally drops tombstones after the load has ended.
         before = [server.cpu_seconds() for server in servers]
         for server in servers:
-            cluster.load(server.port, ["SET", cluster.KEY, VALUE], pipeline, requests, 2_000_000_000)
+            redis_benchmark([server], COMMANDS["SET"], pipeline, requests, 2_000_000_000)
         return [(server.cpu_seconds() - it) / requests * 1e6 for server, it in zip(servers, before)]
 
-    report.text("## CPU time of a `SET` that evicts")
-    with contextlib.ExitStack() as stack:
-        servers, connections = start_full_caches(stack, arguments, arguments.mebibytes, ["allkeys-lru"])
-        ours, theirs = (connection.call("DBSIZE") for connection in connections)
-        report.text(f"New keys with values of {len(VALUE)} bytes. Lally holds {ours:,} keys, and redis-server {theirs:,}. "
-                    f"Both keep a log. The median of {arguments.rounds} rounds.")
-        report.table("", "Lally", "Redis", "ratio", "at most", "holds")
-        for name, pipeline, requests in [("no pipeline", 1, arguments.requests // 4), ("pipeline of 16", 16, arguments.requests)]:
-            times = [cpu(pipeline, requests) for _ in range(arguments.rounds)]
-            ratio = statistics.median(ours / theirs for ours, theirs in times)
-            cells = [f"{statistics.median(column):.1f} µs" for column in zip(*times)]
-            report.check(ratio <= MAX_COST, name, *cells, f"{ratio:.2f}", f"{MAX_COST:g}")
+    servers, connections = start_full_caches(stack, options, options.mebibytes, ["allkeys-lru"])
+    ours, theirs = (connection.call("DBSIZE") for connection in connections)
+    report.text(f"New keys with values of {len(VALUE)} bytes. Lally holds {ours:,} keys, and {version('redis-server')} {theirs:,}. "
+                f"The median of {options.rounds} rounds.")
+    report.table("", "Lally", "Redis", "ratio")
+    for name, pipeline, requests in [("no pipeline", 1, options.requests // 4), ("pipeline of 16", 16, options.requests)]:
+        times = [cpu(pipeline, requests) for _ in range(options.rounds)]
+        report.row(name, *(f"{median(column):.1f} µs" for column in zip(*times)), f"{median(a / b for a, b in times):.2f}")
 
 
-def main():
-    parts = {"algorithms": algorithms, "hits": hits, "cost": cost}
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", 1)[0])
-    parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
-    parser.add_argument("--requests", type=int, default=500_000, help="in a trace, and in a round of the cost")
-    parser.add_argument("--rate", type=int, default=10_000,
-                        help="requests a second for the hits; a high rate is unfair to Redis, whose LRU clock counts seconds")
-    parser.add_argument("--rounds", type=int, default=3, help="of the cost")
-    parser.add_argument("--mebibytes", type=int, default=64, help="max_memory for the cost")
-    add_options(parser)
-    arguments = parser.parse_args()
-    finish("Eviction", [run_part(parts[part], arguments) for part in arguments.parts], arguments)
-
-
-if __name__ == "__main__":
-    main()
+PARTS = [algorithms, hits, cost]

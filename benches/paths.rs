@@ -1,6 +1,6 @@
 //! The paths that a request takes, one by one.
 //!
-//! `make paths` times them. With `LALLY_COUNT=NAME` and `LALLY_TIMES=N` the program does nothing but
+//! `make paths` times them. With `LALLY_COUNT=NAME` and `LALLY_TIMES=N` the command batch does nothing but
 //! prepare that path and take it so often, for `benches/compare.py` to count instructions with callgrind:
 //! those are steady where times are not.
 

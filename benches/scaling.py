@@ -1,7 +1,4 @@
-#!/usr/bin/env python3
 """Checks that more nodes hold more and work less each, and that partitions move without a loss.
-
-    benches/scaling.py [--parts capacity cpu resize kills replace zone backup frameworks] [--out docs/results/scaling.md]
 
 capacity    the keys that one node and nine nodes take before the first OOM.
 cpu         CPU time per SET of the busiest node: nine with `redis-benchmark --cluster`, beside three with `copies: all`.
@@ -15,52 +12,43 @@ frameworks  Django's cache and sessions, and Celery and BullMQ with a tag, on ni
 The load comes from redis-py and ioredis, each as a plain and as a cluster client. They share counters, queues and sets. They
 follow MOVED, but retry neither after a lost connection nor after CLUSTERDOWN. A write with an error may or may not take effect.
 In resize, the cluster client of ioredis retries as by default, since it closes its own connections to nodes without slots.
-Needs redis-benchmark, and what tests/redis/clients/run needs. LALLY_BINARY or --lally names the binary.
+Needs redis-benchmark, and what tests/redis/clients/run needs.
 """
 
-import argparse
 import collections
 import concurrent.futures
 import contextlib
 import itertools
 import json
 import os
-import pathlib
 import random
 import re
 import shutil
-import signal
-import statistics
 import subprocess
 import sys
 import threading
 import time
 import urllib.error
 import urllib.request
+from statistics import median
 
-sys.dont_write_bytecode = True  # No __pycache__ beside the scripts.
-import cluster
-import speed
-from connection import Connection, Error
-from report import add_options, finish, run_part
+from harness import (CLIENTS, COMMANDS, MAJORITY, ROOT, RUN_CLIENTS, VALUE, Connection, Error, Node, free_port, redis_benchmark, spawn,
+                     start_nodes)
 
+NEEDS, PAGE = ["redis-benchmark", "node"], "under-load.md"
+OPTIONS = {"max-memory": ("256MiB", "16MiB", "of each node, for capacity"),
+           "requests": (100_000, 20_000, "in a round of cpu; four times as many with a pipeline"),
+           "keys": (100_000, 10_000, "that move or are backed up"), "rate": (400, 400, "commands a second of all clients"),
+           "seconds": (10.0, 2.0, "of load before and after a change"), "kills": (100, 6, "while partitions move"),
+           "replace-after": ("20s", "10s", "of each node"), "timeout": (300, 300, "seconds for the moves of one change"),
+           "logs": ("", "", "a directory that gets the output of the nodes")}
 PARTITIONS, COPIES = 4096, 3
-RUN_CLIENTS, INSTALLED = speed.ROOT / "tests/redis/clients/run", speed.ROOT / "target/redis/clients"
 LIBRARIES = {
-    "redis-py": [INSTALLED / "python/bin/python", speed.ROOT / "benches/clients/redis-py.py"],
-    "ioredis": ["node", speed.ROOT / "benches/clients/ioredis.cjs"],
+    "redis-py": [CLIENTS / "python/bin/python", ROOT / "benches/clients/redis-py.py"],
+    "ioredis": ["node", ROOT / "benches/clients/ioredis.cjs"],
 }
 GROUPS = 200  # Each has a counter, a queue and a set.
 FAILOVER_SECONDS = 5
-
-
-def run(node, commands):
-    """Returns the replies. Exits at an error."""
-    commands, replies = iter(commands), []
-    with contextlib.closing(Connection(node)) as connection:
-        while some := list(itertools.islice(commands, 200)):
-            replies += connection.run(some)
-    return replies
 
 
 def value(number):
@@ -70,22 +58,22 @@ def value(number):
 class Cluster:
     """Nodes with three copies. `nodes` are those that run."""
 
-    def __init__(self, stack, arguments, count, options=(), zones=0):
-        self.stack, self.arguments, self.options, self.zones, self.nodes = stack, arguments, options, zones, []
+    def __init__(self, stack, options, count, flags=(), zones=0):
+        self.stack, self.options, self.flags, self.zones, self.nodes = stack, options, flags, zones, []
         self.grow(count)
         self.settle()
 
     def grow(self, count):
         for number in range(len(self.nodes), count):
-            port = speed.free_port()
-            options = ["--copies", str(COPIES), "--redis-cluster-port", str(port), *self.options]
-            options += ["--zone", f"zone-{number % self.zones}"] if self.zones else []
-            node = cluster.Node(self.stack, self.arguments.lally, options, *self.nodes[:1])
+            port = free_port()
+            flags = ["--copies", str(COPIES), "--redis-cluster-port", str(port), *self.flags]
+            flags += ["--zone", f"zone-{number % self.zones}"] if self.zones else []
+            node = Node(self.stack, self.options, flags, *self.nodes[:1])
             node.cluster_port, node.id = port, node.get("/cluster")["node"]["id"]
             self.nodes.append(node)
-            if self.arguments.logs:
-                self.arguments.logs.mkdir(parents=True, exist_ok=True)
-                self.stack.callback(shutil.copy, node.dir / "output", self.arguments.logs / f"{number + 1}-{node.id}.log")
+            if self.options.logs:
+                os.makedirs(self.options.logs, exist_ok=True)
+                self.stack.callback(shutil.copy, node.dir / "output", f"{self.options.logs}/{number + 1}-{node.id}.log")
 
     def kill(self, nodes):
         for node in nodes:
@@ -110,10 +98,9 @@ class Cluster:
     def settle(self, count=None, while_moving=lambda: False):
         """Waits until the first `count` nodes have all copies. The timeout begins anew when `while_moving` returns true."""
         wanted, layout, since = {node.id for node in self.nodes[:count]}, {}, time.monotonic()
-        while time.monotonic() < since + self.arguments.timeout:
+        while time.monotonic() < since + self.options.timeout:
             for node in self.nodes:
-                if node.process.poll() is not None:
-                    sys.exit(f"a node has exited: {node.output()[-1000:]}")
+                node.check_running()
             with contextlib.suppress(OSError):
                 layout = self.layout()
                 held = {it["id"]: it["partitions"] for it in layout["nodes"] if it["partitions"]}
@@ -122,20 +109,16 @@ class Cluster:
                 if layout["moves"] and while_moving():
                     since = time.monotonic()
             time.sleep(0.5)
-        sys.exit(f"the layout has not settled on {len(wanted)} nodes within {self.arguments.timeout} s: `{json.dumps(layout)}`")
+        sys.exit(f"the layout has not settled on {len(wanted)} nodes within {self.options.timeout} s: `{json.dumps(layout)}`")
 
     def forwarded(self):
-        def count(node):
-            with urllib.request.urlopen(f"http://127.0.0.1:{node.http}/metrics", timeout=30) as response:
-                return int(re.search(r"^lally_forwarded_requests_total (\d+)", response.read().decode(), re.M)[1])
-
-        return sum(map(count, self.nodes))
+        return int(sum(node.metric("lally_forwarded_requests_total") for node in self.nodes))
 
     def fill(self):
-        run(self.nodes[0], (f"SET key:{number} {value(number)}" for number in range(self.arguments.keys)))
+        self.nodes[0].run(f"SET key:{number} {value(number)}" for number in range(self.options.keys))
 
     def check_filled(self, report):
-        values = run(self.nodes[-1], (f"GET key:{number}" for number in range(self.arguments.keys)))
+        values = self.nodes[-1].run(f"GET key:{number}" for number in range(self.options.keys))
         wrong = sum(it != value(number) for number, it in enumerate(values))
         report.check(not wrong, "the strings from the beginning are unchanged", f"{wrong:,} of {len(values):,} differ")
 
@@ -148,11 +131,9 @@ class Client:
 
     def __init__(self, stack, library, mode, ports, retries=False):
         self.name, self.mode = f"{library}, {mode}", mode
-        variables = {"NODE_PATH": str(INSTALLED / "node/node_modules"), "RETRIES": "yes" if retries else ""}
-        self.process = subprocess.Popen([*LIBRARIES[library], mode, *map(str, ports)], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-                                        text=True, env=os.environ | variables)
-        stack.enter_context(self.process)
-        stack.callback(self.process.kill)
+        variables = {"NODE_PATH": str(CLIENTS / "node/node_modules"), "RETRIES": "yes" if retries else ""}
+        self.process = spawn(stack, [*LIBRARIES[library], mode, *map(str, ports)], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+                             text=True, env=os.environ | variables)
         self.send("GET connected")
 
     def send(self, command):
@@ -168,7 +149,7 @@ class Load:
     """Four clients, and all that they have sent and seen. The plain ones use the first two nodes."""
 
     def __init__(self, stack, nodes, retries):
-        self.nodes, self.arguments, self.calls, self.numbers, self.clients = nodes, nodes.arguments, [], itertools.count(), []
+        self.nodes, self.options, self.calls, self.numbers, self.clients = nodes, nodes.options, [], itertools.count(), []
         for library, node in zip(LIBRARIES, nodes.nodes):
             self.clients.append(Client(stack, library, "plain", [node.port]))
             self.clients.append(Client(stack, library, "cluster", [it.cluster_port for it in nodes.nodes], retries))
@@ -184,15 +165,15 @@ class Load:
         for worker in workers:
             worker.result()
 
-    def steady(self, phase, **options):
-        with self.during(phase, **options):
-            time.sleep(self.arguments.seconds)
+    def steady(self, phase, **which):
+        with self.during(phase, **which):
+            time.sleep(self.options.seconds)
 
     def work(self, phase, client, is_done):
         def send(command):
             reply, ms = client.send(command)
             self.calls.append(Call(phase, client, command.split(), reply, ms))
-            is_done.wait(max(0, len(self.clients) / self.arguments.rate - ms / 1e3))
+            is_done.wait(max(0, len(self.clients) / self.options.rate - ms / 1e3))
             return not isinstance(reply, Error)
 
         members = collections.deque()
@@ -248,7 +229,7 @@ class Load:
 
         counter, queue, a_set = f"counter:{group}", f"queue:{{{group}}}", f"set:{group}"
         reads = [f"GET {counter}", f"LRANGE {queue} 0 -1", f"LRANGE done:{{{group}}} 0 -1", f"SMEMBERS {a_set}"]
-        count, waiting, done, members = run(random.choice(self.nodes.nodes), reads)
+        count, waiting, done, members = random.choice(self.nodes.nodes).run(reads)
         count, numbers = int(count or 0), [call.reply for call in acknowledged["INCR", counter]]
         is_exact = max([len(numbers), *numbers]) <= count <= len(numbers) + len(failed["INCR", counter])
         taken = [call.reply for call in acknowledged["LMOVE", queue] if call.reply is not None]
@@ -263,59 +244,62 @@ class Load:
         }
 
 
-def start_load(stack, report, arguments, count, options=(), zones=0, retries=False):
-    report.text(f"{arguments.keys:,} strings of 200 bytes, and up to {arguments.rate:,} commands a second." +
-                (f" Options: `{' '.join(options)}`." if options else ""))
-    nodes = Cluster(stack, arguments, count, options, zones)
+def start_load(stack, report, options, count, flags=(), zones=0, retries=False):
+    subprocess.run([RUN_CLIENTS, "--install"], check=True)
+    report.text(f"{options.keys:,} strings of 200 bytes, and up to {options.rate:,} commands a second." +
+                (f" Options: `{' '.join(flags)}`." if flags else ""))
+    nodes = Cluster(stack, options, count, flags, zones)
     nodes.fill()
     load = Load(stack, nodes, retries)
     load.steady("before")
     return nodes, load
 
 
-def capacity(stack, report, arguments):
+def capacity(stack, report, options):
     """Capacity"""
     def fill(node):
-        with contextlib.closing(Connection(node)) as connection:
+        with Connection(node) as connection:
             for first in itertools.count(0, 200):
                 replies = connection.send([f"SET key:{number:012} {value(number)}" for number in range(first, first + 200)])
                 for number, reply in enumerate(replies, first):
                     if isinstance(reply, Error):
                         return number if reply.startswith("OOM") else sys.exit(reply)
 
-    options = ["--max-memory", arguments.max_memory]
+    flags = ["--max-memory", options.max_memory]
     with contextlib.ExitStack() as alone:
-        one = fill(cluster.Node(alone, arguments.lally, options))
-    node = Cluster(stack, arguments, 9, options).nodes[0]
-    nine, (stored,) = fill(node), run(node, ["DBSIZE"])
-    report.text(f"Strings of 200 bytes until the first `OOM`, with `--max-memory {arguments.max_memory}`.")
-    report.table("one node", "nine nodes", "their `DBSIZE`", "ratio", "at least", "holds")
-    report.check(stored >= nine >= 2.7 * one, f"{one:,}", f"{nine:,}", f"{stored:,}", f"{nine / one:.2f}", "2.7")
+        one = fill(Node(alone, options, flags))
+    node = Cluster(stack, options, 9, flags).nodes[0]
+    nine, (stored,) = fill(node), node.run(["DBSIZE"])
+    report.text(f"Strings of 200 bytes until the first `OOM`, with `--max-memory {options.max_memory}`. "
+                "The check fails below a ratio of 2.7.")
+    report.table("one node", "nine nodes", "their `DBSIZE`", "ratio", "holds")
+    report.check(stored >= nine >= 2.7 * one, f"{one:,}", f"{nine:,}", f"{stored:,}", f"{nine / one:.2f}")
 
 
-def cpu(stack, report, arguments):
+def cpu(stack, report, options):
     """CPU time of the busiest node"""
     def busiest(nodes, work, *inputs):
         before = [node.cpu_seconds() for node in nodes]
         work(*inputs)
         return max(node.cpu_seconds() - earlier for node, earlier in zip(nodes, before))
 
-    three, nine = cluster.start_nodes(stack, arguments, 3), Cluster(stack, arguments, 9).nodes
-    words = ["SET", "key:{tag}:__rand_int__", cluster.VALUE]  # With --cluster, it replaces the tag.
-    sides = (three, three[0].port, cluster.COMMANDS["SET"]), (nine, nine[0].cluster_port, ["--cluster", *words])
-    idle = [busiest(nodes, time.sleep, arguments.seconds) / arguments.seconds for nodes in (three, nine)]
-    report.text("Per `SET`, from 50 connections in all, which go straight to the home nodes. The median of three rounds. "
-                f"Without load, the busiest of three takes {idle[0]:.1%} of a core, and the busiest of nine {idle[1]:.1%}.")
-    report.table("pipeline", "three nodes, `copies: all`", "nine nodes, `copies: 3`", "ratio", "at most", "holds")
-    for pipeline, requests in (1, arguments.requests), (16, 4 * arguments.requests):
-        rounds = [[busiest(nodes, cluster.load, port, words, pipeline, requests) for nodes, port, words in sides] for _ in range(3)]
-        few, many = (statistics.median(it) / requests * 1e6 for it in zip(*rounds))
-        report.check(many <= 0.45 * few, str(pipeline), f"{few:.1f} µs", f"{many:.1f} µs", f"{many / few:.2f}", "0.45")
+    three, nine = start_nodes(stack, options, 3), Cluster(stack, options, 9).nodes
+    words = ["SET", "key:{tag}:__rand_int__", VALUE]  # With --cluster, it replaces the tag.
+    sides = (three, three[0].port, COMMANDS["SET"]), (nine, nine[0].cluster_port, ["--cluster", *words])
+    idle = [busiest(nodes, time.sleep, options.seconds) / options.seconds for nodes in (three, nine)]
+    report.text("Per `SET`, from 50 connections in all, which go straight to the primaries. The median of three rounds. "
+                f"Without load, the busiest of three takes {idle[0]:.1%} of a core, and the busiest of nine {idle[1]:.1%}. "
+                "The check fails above a ratio of 0.45.")
+    report.table("pipeline", "three nodes, `copies: all`", "nine nodes, `copies: 3`", "ratio", "holds")
+    for pipeline, requests in (1, options.requests), (16, 4 * options.requests):
+        rounds = [[busiest(nodes, redis_benchmark, [], words, pipeline, requests, 10_000, port) for nodes, port, words in sides] for _ in range(3)]
+        few, many = (median(it) / requests * 1e6 for it in zip(*rounds))
+        report.check(many <= 0.45 * few, str(pipeline), f"{few:.1f} µs", f"{many:.1f} µs", f"{many / few:.2f}")
 
 
-def resize(stack, report, arguments):
+def resize(stack, report, options):
     """From 3 to 9 to 4 nodes"""
-    nodes, load = start_load(stack, report, arguments, 3, retries=True)
+    nodes, load = start_load(stack, report, options, 3, retries=True)
     forwarded = {}
     for count in 9, 4:
         with load.during(f"moving to {count} nodes"):
@@ -334,9 +318,9 @@ def resize(stack, report, arguments):
         report.check(some < calls / 100, f"{count} nodes forward less than 1 % of the cluster clients' commands", f"{some:,} of {calls:,}")
 
 
-def kills(stack, report, arguments):
+def kills(stack, report, options):
     """Kills during the moves"""
-    nodes, load = start_load(stack, report, arguments, 3, cluster.MAJORITY)
+    nodes, load = start_load(stack, report, options, 3, MAJORITY)
     done = 0
 
     def kill():
@@ -352,20 +336,20 @@ def kills(stack, report, arguments):
 
     # It grows and shrinks until all kills are done. Each direction gets at most half of them.
     for turn, (count, action) in enumerate(itertools.cycle([(9, "add"), (4, "remove")])):
-        limit = min(arguments.kills, done + (arguments.kills + 1) // 2)
+        limit = min(options.kills, done + (options.kills + 1) // 2)
         with load.during(f"moving to {count} nodes"):
             for node in nodes.nodes[4:]:
                 nodes.change(action, node)
             nodes.grow(count)
             nodes.settle(count, kill)
-        if count == 4 and (done == arguments.kills or turn > arguments.kills):
+        if count == 4 and (done == options.kills or turn > options.kills):
             break
     # Clients find out that their idle connections are broken.
     load.steady("reconnecting")
     load.steady("afterwards")
     nodes.kill(nodes.nodes[4:])
     load.check(report, "afterwards")
-    report.check(done == arguments.kills, f"{arguments.kills} times `kill -9` while partitions move", f"{done} in {turn + 1} changes of size")
+    report.check(done == options.kills, f"{options.kills} times `kill -9` while partitions move", f"{done} in {turn + 1} changes of size")
 
 
 def lose(nodes, load, victims):
@@ -374,91 +358,59 @@ def lose(nodes, load, victims):
         time.sleep(FAILOVER_SECONDS)
 
 
-def replace(stack, report, arguments):
+def replace(stack, report, options):
     """One of nine nodes is killed for good"""
-    nodes, load = start_load(stack, report, arguments, 9, [*cluster.MAJORITY, "--replace-after", arguments.replace_after])
+    nodes, load = start_load(stack, report, options, 9, [*MAJORITY, "--replace-after", options.replace_after])
     begun = time.monotonic()
     lose(nodes, load, [nodes.nodes[2]])
     with load.during("while it is replaced"):
         nodes.settle()
     report.text(f"After {time.monotonic() - begun:.0f} s, each partition had three owners again, without a command.")
     load.check(report, "while it is replaced")
-    (keys,), copies = run(nodes.nodes[0], ["DBSIZE"]), sum(node.get("/cluster")["keys"] for node in nodes.nodes)
+    (keys,), copies = nodes.nodes[0].run(["DBSIZE"]), sum(node.get("/cluster")["keys"] for node in nodes.nodes)
     report.check(copies == COPIES * keys, "the eight nodes hold three copies", f"{copies:,} of {keys:,} keys")
 
 
-def zone(stack, report, arguments):
+def zone(stack, report, options):
     """One of three zones is killed"""
-    nodes, load = start_load(stack, report, arguments, 9, cluster.MAJORITY, zones=3)
+    nodes, load = start_load(stack, report, options, 9, MAJORITY, zones=3)
     lose(nodes, load, nodes.nodes[2::3])
     load.steady("after the failover")
     load.check(report, "after the failover")
 
 
-def backup(stack, report, arguments):
+def backup(stack, report, options):
     """A backup of nine nodes, restored into five"""
     kinds = [("SET {0} {1}", "GET {0}"), ("SET {0} {1} EX 90000", "GET {0}"), ("HSET {0} a {1} b 2", "HMGET {0} a b"),
              ("RPUSH {0} {1} b a", "LRANGE {0} 0 -1"), ("SADD {0} {1}", "SMEMBERS {0}"),
              ("ZADD {0} {1} a 0.5 b", "ZRANGE {0} 0 -1 WITHSCORES"), ("XADD {0} * a {1}", "XRANGE {0} - +")]
-    writes, reads = zip(*([it.format(f"key:{number}", number) for it in kinds[number % len(kinds)]] for number in range(arguments.keys)))
-    reads = ["DBSIZE", *reads, *(f"PEXPIRETIME key:{number}" for number in range(arguments.keys))]
+    writes, reads = zip(*([it.format(f"key:{number}", number) for it in kinds[number % len(kinds)]] for number in range(options.keys)))
+    reads = ["DBSIZE", *reads, *(f"PEXPIRETIME key:{number}" for number in range(options.keys))]
 
     def lally(command, option, node):
         begun = time.monotonic()
-        subprocess.run([arguments.lally, command, option, f"127.0.0.1:{node.http}", directory], check=True)
+        subprocess.run([options.lally, command, option, f"127.0.0.1:{node.http}", directory], check=True)
         return f"{time.monotonic() - begun:.1f} s"
 
-    nine = Cluster(stack, arguments, 9)
+    nine = Cluster(stack, options, 9)
     directory = nine.nodes[0].dir / "saved"
-    run(nine.nodes[0], [*writes, *(f"DEL key:{number}" for number in range(0, arguments.keys, 10))])
-    expected, saving = run(nine.nodes[1], reads), lally("backup", "--from", nine.nodes[2])
+    nine.nodes[0].run([*writes, *(f"DEL key:{number}" for number in range(0, options.keys, 10))])
+    expected, saving = nine.nodes[1].run(reads), lally("backup", "--from", nine.nodes[2])
     nine.kill(nine.nodes[:])
-    five = Cluster(stack, arguments, 5)
+    five = Cluster(stack, options, 5)
     restoring = lally("import", "--addr", five.nodes[0])
-    wrong = sum(ours != theirs for ours, theirs in zip(run(five.nodes[1], reads), expected))
+    wrong = sum(ours != theirs for ours, theirs in zip(five.nodes[1].run(reads), expected))
     report.table("keys of six types", "backup", "restore", "differences in values, expiry times and `DBSIZE`", "holds")
     report.check(not wrong, f"{expected[0]:,}", saving, restoring, f"{wrong:,}")
 
 
-def frameworks(stack, report, arguments):
+def frameworks(stack, report, options):
     """Frameworks on nine nodes"""
-    nodes = Cluster(stack, arguments, 9).nodes
+    nodes = Cluster(stack, options, 9).nodes
     report.table("program in `tests/redis/clients`", "tag", "holds")
     for node, (name, tag) in zip(nodes, {"django-cache": "", "django-sessions": "", "celery-worker": "{celery}", "bullmq": "{bull}"}.items()):
         argv = [RUN_CLIENTS, "--server", f"127.0.0.1:{node.port}", "--only", name]
         report.check(subprocess.call(argv, env=os.environ | {"TAG": tag}) == 0, name, f"`{tag}`" if tag else "none")
 
 
-def section(part):
-    """Gives a part its docstring as a heading, and ends its processes."""
-    def run_section(report, arguments):
-        report.text(f"## {part.__doc__}")
-        with contextlib.ExitStack() as stack:
-            part(stack, report, arguments)
-
-    return run_section
-
-
-def main():
-    parts = {part.__name__: section(part) for part in (capacity, cpu, resize, kills, replace, zone, backup, frameworks)}
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", 1)[0])
-    parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
-    parser.add_argument("--max-memory", default="256MiB", help="of each node, for capacity")
-    parser.add_argument("--requests", type=int, default=100_000, help="in a round of cpu; four times as many with a pipeline")
-    parser.add_argument("--keys", type=int, default=100_000, help="that move or are backed up")
-    parser.add_argument("--rate", type=int, default=400, help="commands a second of all clients")
-    parser.add_argument("--seconds", type=float, default=10, help="of load before and after a change")
-    parser.add_argument("--kills", type=int, default=100)
-    parser.add_argument("--replace-after", default="20s")
-    parser.add_argument("--timeout", type=int, default=300, help="seconds for the moves of one change")
-    parser.add_argument("--logs", type=pathlib.Path, help="a directory that gets the output of the nodes")
-    add_options(parser)
-    parser.set_defaults(lally=os.environ.get("LALLY_BINARY", parser.get_default("lally")))
-    arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Stop the nodes in this case, too.
-    subprocess.run([RUN_CLIENTS, "--install"], check=True)
-    finish("Scaling", [run_part(parts[part], arguments) for part in arguments.parts], arguments)
-
-
-if __name__ == "__main__":
-    main()
+PARTS = [capacity, cpu, resize, kills, replace, zone, backup, frameworks]

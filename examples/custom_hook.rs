@@ -1,5 +1,5 @@
-//! A hook of the program's own: counts what clients do per prefix, and refuses one. What each part
-//! of it promises is said in `docs/hooks.md`.
+//! A custom hook that counts client operations per key prefix, and rejects writes to one prefix.
+//! `docs/hooks.md` describes the guarantees of each method.
 //!
 //! ```sh
 //! cargo run --example custom_hook
@@ -29,7 +29,7 @@ pub struct PrefixCounter {
 }
 
 impl PrefixCounter {
-    /// Waits until the prefix was seen this often; `after` runs on a thread of its own.
+    /// Waits up to 5 s until `prefix` was counted `count` times. Needed because `after` runs on its own thread.
     fn wait_for(&self, prefix: &str, count: u64) -> bool {
         let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let few = |counts: &mut BTreeMap<String, u64>| counts.get(prefix) != Some(&count);
@@ -47,8 +47,8 @@ impl Hook for PrefixCounter {
         true
     }
 
-    /// Comparing a prefix neither waits nor takes long, so it can be asked on the request's thread, where
-    /// it is never passed over. Without this, a busy node may let an operation through.
+    /// Comparing a prefix is fast and never blocks, so `before` can run on the request's thread, where it is
+    /// never skipped. Otherwise a busy node may let an operation through unchecked.
     fn answers_at_once(&self) -> bool {
         true
     }
@@ -60,7 +60,7 @@ impl Hook for PrefixCounter {
         Ok(())
     }
 
-    /// What other nodes send is counted there, where its clients are.
+    /// Watches only client operations. A replicated write is counted by the node that its client called.
     fn watches(&self, _: OpKind, origin: Origin) -> bool {
         origin == Origin::Client
     }
@@ -73,13 +73,13 @@ impl Hook for PrefixCounter {
         self.changed.notify_all();
     }
 
-    /// The place to flush what was gathered, on the hook's own thread, behind the last operation.
+    /// Runs on the hook's own thread after the last operation. Flush any collected data here.
     fn stop(&self, _within: Duration) {
         self.is_stopped.store(true, Ordering::SeqCst);
     }
 }
 
-/// One node with the hook above.
+/// Runs one node with a `PrefixCounter` hook.
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let hook = Arc::new(PrefixCounter::default());

@@ -1,25 +1,23 @@
-//! A store of the program's own, plugged into a node: a sorted map behind one lock.
+//! The complete node, with all its settings and ports, on a store of your own: a sorted map behind one lock.
 //!
 //! ```sh
-//! cargo run --example custom_store
+//! cargo run --example custom_store -- --http-port 3001
 //! ```
+//!
+//! `Adapters` also takes a log, a network between the nodes, and hooks.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::process::ExitCode;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use lally::adapters::clock::SystemClock;
-use lally::adapters::memory::{
-    MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine, TrustingDetector,
-};
-use lally::adapters::raft::RaftConsensus;
-use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
-use lally::domain::{Key, KeyHash, LocalData, NodeId, Record, Start, Value};
-use lally::ports::{ChangeRecord, RequestOptions, Store, VisitRecord, store_contract};
+use lally::Adapters;
+use lally::domain::{KeyHash, Record};
+use lally::ports::{ChangeRecord, Store, VisitRecord};
 
 type Records = BTreeMap<(KeyHash, Vec<u8>), Record>;
 
-/// The simplest store that keeps the contract.
+/// A minimal store that satisfies the `Store` contract.
 #[derive(Default)]
 pub struct SortedStore(Mutex<Records>);
 
@@ -50,40 +48,7 @@ impl Store for SortedStore {
     }
 }
 
-/// Tests the store, and runs one node on it.
-#[tokio::main(flavor = "current_thread")]
-pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    store_contract::check(SortedStore::default);
-
-    let store = Arc::new(SortedStore::default());
-    let metadata_file = MemoryMetadata::default();
-    let (metadata, last_phase) = claim_identity(&metadata_file, "example", NodeId::new(1)).await?;
-    let parts = NodeParts {
-        store: Arc::clone(&store) as _,
-        log: Arc::new(MemoryLog::default()),
-        transport: MemoryNetwork::new().transport("alone:1", "example"),
-        detector: Arc::new(TrustingDetector::new()),
-        metadata: Arc::new(metadata_file),
-        consensus: Arc::new(RaftConsensus::default()),
-        quarantine: Arc::new(MemoryQuarantine::default()),
-        clock: Arc::new(SystemClock),
-        hooks: Vec::new(),
-    };
-    let settings = NodeSettings::new("example", "alone:1", "none");
-    let start = Start::decide(last_phase, LocalData::All, false);
-    let node = Node::new(parts, settings, &metadata, start);
-    node.replay().await?;
-    node.start();
-    let client = node.client_api();
-    while client.readiness().is_err() {
-        tokio::task::yield_now().await;
-    }
-
-    client.add(Key::new("k")?, Value::new("v"), RequestOptions::default()).await?;
-    let read = client.get(Key::new("k")?, RequestOptions::default()).await?;
-    assert_eq!((read.value, store.records().len()), (Some(Value::new("v")), 1));
-
-    node.leave().await;
-    node.close().await?;
-    Ok(())
+fn main() -> ExitCode {
+    // In a test, `lally::ports::store_contract::check(SortedStore::default)` checks the rules of the port.
+    lally::main(Adapters::default().store(Arc::new(SortedStore::default())))
 }

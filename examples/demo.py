@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs a job queue on three nodes, kills the home node, and checks that no job is lost. `make demo` starts it.
+"""Runs a job queue on three nodes, kills the primary, and checks that no job is lost. `make demo` starts it.
 
 The queue is a Redis stream with a consumer group. Its clients know only the ports of the nodes, and try again after an error.
 Needs only Python 3. The data is in a temporary directory. The argument is the path of the binary.
@@ -98,20 +98,20 @@ def work(client, name, has_all_jobs):
             return
 
 
-def home_among(nodes):
-    return retry("a home node", lambda: next((it for it in nodes if it.get("/cluster")["node"]["home"]), None))
+def primary_among(nodes):
+    return retry("a primary", lambda: next((it for it in nodes if it.get("/cluster")["node"]["primary"]), None))
 
 
 def main(stack):
     first = Node(stack, 1)
     nodes = [first, Node(stack, 2, first), Node(stack, 3, first)]
-    home = home_among(nodes)
-    others = [it for it in nodes if it is not home]
-    print(f"Three nodes run with quorums of majority. The home node is {home.name}. The console: {others[0].url}")
+    primary = primary_among(nodes)
+    others = [it for it in nodes if it is not primary]
+    print(f"Three nodes run with quorums of majority. The primary is {primary.name}. The console: {others[0].url}")
     if IS_WATCHED:
         webbrowser.open(others[0].url)
 
-    producer, added, workers = Client([home, *others]), [], []
+    producer, added, workers = Client([primary, *others]), [], []
     producer.call("XGROUP CREATE demo:jobs workers 0 MKSTREAM")
     for number in range(3):
         client = Client(nodes[number:] + nodes[:number])
@@ -120,22 +120,22 @@ def main(stack):
     print(f"A producer adds {JOBS:,} jobs, and three workers do them.")
     for job in range(JOBS):
         if job == JOBS // 2:
-            print(f"After {job:,} jobs: kill -9 of {home.name}.")
-            home.process.kill()
+            print(f"After {job:,} jobs: kill -9 of {primary.name}.")
+            primary.process.kill()
         producer.call(f"XADD demo:jobs * job {job}")
         added.append(time.monotonic())
         time.sleep(0.01)
     for worker in workers:
         worker.join()
     pause = max(later - earlier for earlier, later in zip(added, added[1:]))
-    print(f"The home node is now {home_among(others).name}. The longest wait of the producer was {pause:.2f} s.")
+    print(f"The primary is now {primary_among(others).name}. The longest wait of the producer was {pause:.2f} s.")
 
     lost = set(range(JOBS)) - set(map(int, producer.call("HKEYS demo:results")))
     print(f"Jobs added: {JOBS:,}. Done: {JOBS - len(lost):,}. Lost: {len(lost)}.")
     if lost:
         sys.exit(1)
-    home.start()
-    print(f"The killed node is back, and has caught up. Try: redis-cli -p {home.redis} hlen demo:results")
+    primary.start()
+    print(f"The killed node is back, and has caught up. Try: redis-cli -p {primary.redis} hlen demo:results")
     if IS_WATCHED:
         input("Press Enter to stop the nodes and delete their data. ")
 

@@ -1,5 +1,5 @@
-//! Three whole nodes in one process, on a network, a log and a clock of the program's own choice:
-//! for tests of what is built on Lally, without a port or a file.
+//! Runs three complete nodes in one process, with a network, log and clock chosen by the caller.
+//! Use this to test software built on Lally without ports or files.
 //!
 //! ```sh
 //! cargo run --example in_memory_cluster
@@ -20,7 +20,7 @@ use lally::ports::{RequestOptions, Verdict};
 
 const CLUSTER: &str = "example";
 
-/// A node at this address of the network, in the cluster of the node at `seed`.
+/// Starts a node at `addr` on `network`. It joins the cluster of `seed`, if given.
 async fn start_node(
     network: &MemoryNetwork,
     addr: &str,

@@ -15,13 +15,13 @@ use lally::adapters::clock::SystemClock;
 use lally::adapters::config::{ConfigInputs, Flags};
 use lally::adapters::dash_store::DashStore;
 use lally::adapters::file_aof::{check_log, dump_log};
+use lally::adapters::formats::rdb::count_steps;
 use lally::adapters::grpc::{ServerOptions, serve_connections};
 use lally::adapters::http::{self, ClientOptions};
 use lally::adapters::memory::{MemoryLog, MemoryMetadata, MemoryNetwork, MemoryQuarantine};
 use lally::adapters::raft::RaftConsensus;
-use lally::adapters::resp::{RedisPrograms, serve_stream};
+use lally::adapters::resp::{RedisExecutor, serve_stream};
 use lally::adapters::swim::{Swim, SwimOptions};
-use lally::adapters::transfer::rdb::count_steps;
 use lally::app::{Node, NodeParts, NodeSettings, claim_identity};
 use lally::domain::{LocalData, NodeId, Start};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -32,7 +32,7 @@ use tower::ServiceExt;
 const ID: NodeId = NodeId::new(1);
 
 /// Far longer than anything here takes: what is not done by then hangs.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What takes any bytes.
 pub type Target = fn(&[u8]);
@@ -96,8 +96,8 @@ pub fn bodies(bytes: &[u8]) {
 /// What a Redis client sends.
 pub fn redis(bytes: &[u8]) {
     in_a_runtime(async {
-        let programs = RedisPrograms::default();
-        serve_redis(&redis_node(&programs).await, &programs, bytes).await;
+        let executor = RedisExecutor::default();
+        serve_redis(&redis_node(&executor).await, &executor, bytes).await;
     });
 }
 
@@ -107,7 +107,7 @@ pub fn redis(bytes: &[u8]) {
 pub fn scripts(bytes: &[u8]) {
     /// To start a node takes far longer than a script. It is replaced after so many, since its log grows.
     const SCRIPTS_PER_NODE: u32 = 1_000;
-    static PROGRAMS: LazyLock<RedisPrograms> = LazyLock::new(RedisPrograms::default);
+    static PROGRAMS: LazyLock<RedisExecutor> = LazyLock::new(RedisExecutor::default);
     static RUNNING: Mutex<Option<(Node, Runtime, u32)>> = Mutex::new(None);
     let (script, argument) = match bytes {
         [b'!', choices @ ..] => (&include_bytes!("calls.lua")[..], choices),
@@ -127,15 +127,15 @@ pub fn scripts(bytes: &[u8]) {
     run_in(runtime, serve_redis(node, &PROGRAMS, &command));
 }
 
-async fn redis_node(programs: &RedisPrograms) -> Node {
+async fn redis_node(executor: &RedisExecutor) -> Node {
     let node = node().await;
-    node.run_programs_of(Arc::new(programs.clone()));
+    node.set_executor(Arc::new(executor.clone()));
     node
 }
 
-async fn serve_redis(node: &Node, programs: &RedisPrograms, bytes: &[u8]) {
+async fn serve_redis(node: &Node, executor: &RedisExecutor, bytes: &[u8]) {
     let (near, far) = tokio::io::duplex(1 << 16);
-    let serving = serve_stream(far, node.client_api(), programs.clone());
+    let serving = serve_stream(far, node.client_api(), executor.clone());
     let (mut replies, mut commands) = tokio::io::split(near);
     let talking = async {
         commands.write_all(bytes).await.ok();
@@ -277,6 +277,6 @@ fn runtime() -> Runtime {
 }
 
 fn run_in(runtime: &Runtime, work: impl Future<Output = ()>) {
-    let done = runtime.block_on(async { tokio::time::timeout(PATIENCE, work).await });
+    let done = runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await });
     assert!(done.is_ok(), "it hangs");
 }

@@ -100,12 +100,15 @@ def write_sbom(target):
         "--override-filename", name)
     written = ROOT / f"{name}.json"
     (OUT / written.name).write_text(written.read_text().replace(str(ROOT), "/lally"))
-    written.unlink()
+    # It also writes one for each of the other crates of the workspace.
+    for file in [written, *(ROOT / "src").rglob(written.name)]:
+        file.unlink()
 
 
 def third_party_licenses(target):
     """The licenses of the crates in a binary and of the C code in them. Most require that they come with it."""
-    tree = run("cargo", "tree", "--locked", "--edges", "no-dev,no-proc-macro", "--prefix", "none", "--target", target)
+    tree = run("cargo", "tree", "--locked", "--package", "lally", "--edges", "no-dev,no-proc-macro", "--prefix", "none",
+               "--target", target)
     used = set(re.findall(r"^(\S+) v(\S+)", tree, re.M))
     crates = json.loads(run("cargo", "metadata", "--locked", "--format-version", "1", "--filter-platform", target))
     index, users = [], {}

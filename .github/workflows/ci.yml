@@ -34,7 +34,7 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run
       - run: git clone --depth 1 --branch 7.4.1 https://github.com/redis/redis /tmp/redis
-      - run: apt-get install -y -qq tcl && make redis-suite
+      - run: apt-get install -y -qq tcl && tests/redis/suite
         env:
           REDIS_SUITE: /tmp/redis
 
@@ -47,5 +47,5 @@ jobs:
           persist-credentials: false
       - run: rustup toolchain install 1.95 --profile default && rustup default 1.95
       - run: brew install bash coreutils && echo "$(brew --prefix coreutils)/libexec/gnubin" >> "$GITHUB_PATH"
-      - run: make fmt-check check-macos doc
+      - run: make fmt-check doc && cargo clippy -- -D warnings
       - run: ulimit -n 10240 && .ci/test make test-portable

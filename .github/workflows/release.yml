@@ -19,8 +19,10 @@ jobs:
     uses: ./.github/workflows/ci.yml
 
   # Containers, packages and the upgrade must work before anything is published.
-  nightly:
-    uses: ./.github/workflows/nightly.yml
+  verify:
+    uses: ./.github/workflows/verify.yml
+    with:
+      size: full
 
   macos:
     runs-on: macos-15
@@ -55,7 +57,7 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install --yes qemu-user-static lintian
       - run: make dist
       - run: make dist-test
-      - run: cargo package --locked
+      - run: cargo package --workspace --locked
       - name: Upgrade from the released binary to the new one
         env:
           GH_TOKEN: ${{ github.token }}
@@ -63,9 +65,13 @@ jobs:
           target=x86_64-unknown-linux-musl
           if tag=$(git describe --tags --abbrev=0 --match 'v[0-9]*' --exclude '*-*' HEAD^); then
             gh release download "$tag" --pattern "*-$target.tar.gz" --output - | tar -C target -xz
-            export PREVIOUS="target/lally-${tag#v}-$target/lally"
+            previous="target/lally-${tag#v}-$target/lally"
+          else
+            previous=$(tests/release/previous)
           fi
-          LALLY_TEST_PRESENT="target/$target/dist/lally" make upgrade
+          name=$(tests/ignored "verify PARTS=upgrade")
+          LALLY_TEST_PREVIOUS=$previous LALLY_TEST_PRESENT="target/$target/dist/lally" \
+            cargo test --test it -- --ignored --exact "$name"
       - uses: actions/upload-artifact@v4
         with:
           name: release
@@ -74,7 +80,7 @@ jobs:
 
   publish:
     if: github.ref_type == 'tag'
-    needs: [ci, nightly, linux]
+    needs: [ci, verify, linux]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -142,12 +148,13 @@ jobs:
     if: vars.PUBLISH_CRATE == 'true'
     needs: publish
     runs-on: ubuntu-24.04
-    timeout-minutes: 10
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      # The job `linux` has verified the package.
-      - run: cargo publish --locked --no-verify
+      - run: rustup toolchain install 1.95 && rustup default 1.95
+      # The job `linux` has verified the packages. Cargo publishes each crate after those that it depends on.
+      - run: cargo publish --workspace --locked --no-verify
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}

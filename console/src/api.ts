@@ -9,22 +9,22 @@ export type Stored = Bytes | { score: string } | { element: Bytes } | OfStream;
 /** An entry of a stream, or its state, such as a consumer group. */
 export type OfStream = { entry: { id: string; fields: Bytes[] } } | { stream: string };
 
-export interface Member {
+export interface ClusterNode {
   id: string;
   grpc_addr: string;
   http_addr: string;
   redis_addr: string | null;
-  /** Of how many partitions it is the home node. */
-  home_partitions: number;
+  /** Of how many partitions it is the primary. */
+  primary_partitions: number;
   state: "joining" | "alive" | "suspect" | "down" | "left";
-  /** Whether it is the home node. No member is, while the asked node hears none. */
-  home: boolean;
+  /** Whether it is the primary. No node is, while the asked node hears none. */
+  primary: boolean;
   version: string | null;
   keys: number | null;
   memory_bytes: number | null;
 }
 
-export interface OtherMember extends Member {
+export interface Peer extends ClusterNode {
   hints: number;
   in_sync: boolean;
   clock_offset_ms: number | null;
@@ -34,13 +34,13 @@ export interface OtherMember extends Member {
 
 export interface Cluster {
   cluster: string;
-  node: Member;
-  members: OtherMember[];
+  node: ClusterNode;
+  members: Peer[];
   keys: number;
   tombstones: number;
   digest: string;
-  horizon: string | null;
-  /** Rises with each change of the home node. */
+  gc_watermark: string | null;
+  /** Rises with each change of the primary. */
   term: number;
   /** Only in a partitioned cluster. There, keys and digests differ between the nodes. */
   copies?: number;
@@ -72,7 +72,7 @@ export interface Layout {
   partitions_short: number;
   partitions_down: number;
   nodes: LayoutNode[];
-  shards: { owners: string[]; home: string | null; partitions: number; ranges: Ranges }[];
+  shards: { owners: string[]; primary: string | null; partitions: number; ranges: Ranges }[];
   moves: { from: string[]; to: string[]; partitions: number; ranges: Ranges; waits_for: string }[];
 }
 
@@ -109,7 +109,7 @@ export interface Point {
 }
 
 export interface Copy {
-  member: string;
+  node: string;
   http_addr: string;
   state: "newest" | "behind" | "unknown";
   value: Stored | null;

@@ -1,5 +1,5 @@
 // The state of the cluster in one sentence, and what to do.
-import type { Cluster, Layout, OtherMember } from "./api";
+import type { Cluster, Layout, Peer } from "./api";
 import { counted } from "./bytes";
 import type { Memory } from "./metrics";
 
@@ -9,19 +9,19 @@ export interface Health {
   advice?: string;
 }
 
-/** How a member is called: where its clients reach it. */
-export const nameOf = (member: { http_addr: string }) => member.http_addr;
+/** How a node is called: where its clients reach it. */
+export const nameOf = (node: { http_addr: string }) => node.http_addr;
 
-/** What is wrong with a member; null if nothing is. */
-export function trouble(member: OtherMember): string | null {
-  if (member.state === "left") return null;
-  if (member.state === "down") {
+/** What is wrong with a peer; null if nothing is. */
+export function trouble(peer: Peer): string | null {
+  if (peer.state === "left") return null;
+  if (peer.state === "down") {
     return "is down";
   }
-  if (member.state === "joining") return "is joining and does not have all the data yet";
-  if (member.state === "suspect") return "answers slowly, or not at all";
-  if (!member.in_sync) {
-    return member.hints > 0 ? "is behind: it missed writes" : "is behind";
+  if (peer.state === "joining") return "is joining and does not have all the data yet";
+  if (peer.state === "suspect") return "answers slowly, or not at all";
+  if (!peer.in_sync) {
+    return peer.hints > 0 ? "is behind: it missed writes" : "is behind";
   }
   return null;
 }
@@ -55,8 +55,8 @@ export function health(cluster: Cluster, notReady: string | null, memory: Memory
   if (isDiskFull) {
     return { level: "bad", sentence: "The disk of this node is full. Writes are refused.", advice: "Free some disk space. The node continues by itself." };
   }
-  const members = cluster.members.filter((member) => member.state !== "left");
-  const down = members.filter((member) => member.state === "down");
+  const peers = cluster.members.filter((peer) => peer.state !== "left");
+  const down = peers.filter((peer) => peer.state === "down");
   if (memory.isFull) {
     const advice = "Remove keys, raise max_memory, or turn on eviction if this is a cache.";
     return {
@@ -68,21 +68,21 @@ export function health(cluster: Cluster, notReady: string | null, memory: Memory
   const slowed = "Memory is short, so writes are slowed down until tombstones are dropped.";
   if (down.length > 0) {
     const names = down.map(nameOf).join(", ");
-    const all = members.length + 1;
+    const all = peers.length + 1;
     const noMajority = !cluster.copies && 2 * (all - down.length) <= all;
     return {
       level: noMajority ? "bad" : "warning",
-      sentence: `${all - down.length} of ${all} members are up. ${names} ${down.length > 1 ? "are" : "is"} down.${noMajority ? " Requests with a quorum of majority fail." : ""}${missing ? ` ${missing.sentence}` : ""}${memory.isSlowed ? ` ${slowed}` : ""}`,
+      sentence: `${all - down.length} of ${all} nodes are up. ${names} ${down.length > 1 ? "are" : "is"} down.${noMajority ? " Requests with a quorum of majority fail." : ""}${missing ? ` ${missing.sentence}` : ""}${memory.isSlowed ? ` ${slowed}` : ""}`,
       advice: "Start it again. If it will never come back, have it forgotten on the page Nodes.",
     };
   }
   if (missing) return missing;
   if (memory.isSlowed) return { level: "warning", sentence: slowed, advice: "Raise max_memory." };
-  const troubled = members.map((member) => ({ member, what: trouble(member) })).find(({ what }) => what);
+  const troubled = peers.map((peer) => ({ peer, what: trouble(peer) })).find(({ what }) => what);
   if (troubled) {
     return {
       level: "warning",
-      sentence: `${nameOf(troubled.member)} ${troubled.what}.`,
+      sentence: `${nameOf(troubled.peer)} ${troubled.what}.`,
       advice: "It gets the missing data by itself. Do not stop other nodes meanwhile.",
     };
   }
@@ -93,7 +93,7 @@ export function health(cluster: Cluster, notReady: string | null, memory: Memory
       advice: "Remove keys, let them expire, raise max_memory, or turn on eviction if this is a cache.",
     };
   }
-  const offset = members.find((member) => Math.abs(member.clock_offset_ms ?? 0) > 250);
+  const offset = peers.find((peer) => Math.abs(peer.clock_offset_ms ?? 0) > 250);
   if (offset) {
     return {
       level: "warning",
@@ -101,7 +101,7 @@ export function health(cluster: Cluster, notReady: string | null, memory: Memory
       advice: "Check NTP on both machines.",
     };
   }
-  return members.length === 0
+  return peers.length === 0
     ? { level: "good", sentence: "This node is healthy. It is the only one, so its data is on one machine." }
-    : { level: "good", sentence: `All ${members.length + 1} members are up and ${cluster.copies ? "in sync" : "hold the same data"}.` };
+    : { level: "good", sentence: `All ${peers.length + 1} nodes are up and ${cluster.copies ? "in sync" : "hold the same data"}.` };
 }

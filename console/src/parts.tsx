@@ -1,7 +1,7 @@
 // Small parts that the pages share.
 import type { ComponentChildren } from "preact";
 import { useEffect, useErrorBoundary, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
-import { type Bytes, type Cluster, type Member, nodeTime } from "./api";
+import { type Bytes, type Cluster, type ClusterNode, nodeTime } from "./api";
 import { DATABASES, counted, duration, shown } from "./bytes";
 import { type Health, nameOf } from "./health";
 import { messageOf, useQuery } from "./query";
@@ -31,24 +31,24 @@ export function Countdown({ until }: { until: number }) {
   return until < 0 ? <span>never</span> : <span title={new Date(until).toLocaleString()}>{ms > 0 ? `in ${duration(ms)}` : "expired"}</span>;
 }
 
-export function State({ member }: { member: Pick<Member, "state"> }) {
-  return <span class={`state ${member.state}`}>{member.state}</span>;
+export function State({ node }: { node: Pick<ClusterNode, "state"> }) {
+  return <span class={`state ${node.state}`}>{node.state}</span>;
 }
 
-export function MemberRole({ member }: { member: Member }) {
+export function NodeRole({ node }: { node: ClusterNode }) {
   const isPartitioned = !!useStatus().cluster?.copies;
-  if (isPartitioned ? !member.home_partitions : !member.home) return <span class="muted">replica</span>;
-  return <span class="state home">{isPartitioned ? `home of ${counted(member.home_partitions, "partition")}` : "home node"}</span>;
+  if (isPartitioned ? !node.primary_partitions : !node.primary) return <span class="muted">replica</span>;
+  return <span class="state primary">{isPartitioned ? `primary of ${counted(node.primary_partitions, "partition")}` : "primary"}</span>;
 }
 
-/** Names the home node and the term. */
-export function HomeNode({ cluster }: { cluster: Cluster }) {
+/** Names the primary and the term. */
+export function Primary({ cluster }: { cluster: Cluster }) {
   if (cluster.copies) {
-    return <p>Each key is on {counted(cluster.copies, "node")}, so the members hold different keys. <a href="#/partitions">The map</a> shows the home nodes.</p>;
+    return <p>Each key is on {counted(cluster.copies, "node")}, so the nodes hold different keys. <a href="#/partitions">The map</a> shows the primaries.</p>;
   }
-  const home = [cluster.node, ...cluster.members].find((member) => member.home);
-  if (!home) return <p>This node hears no home node. The last term is {cluster.term}.</p>;
-  return <p>The home node is {nameOf(home)}, in term {cluster.term}.</p>;
+  const primary = [cluster.node, ...cluster.members].find((node) => node.primary);
+  if (!primary) return <p>This node hears no primary. The last term is {cluster.term}.</p>;
+  return <p>The primary is {nameOf(primary)}, in term {cluster.term}.</p>;
 }
 
 export function Banner({ health }: { health: Health }) {

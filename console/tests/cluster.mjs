@@ -8,11 +8,11 @@ import { existsSync } from "node:fs";
 import { chromium } from "playwright-core";
 
 export const BINARY = process.env.LALLY_BINARY ?? new URL("../../target/debug/lally", import.meta.url).pathname;
-const PATIENCE_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 
 /** Waits until this returns something. */
 export async function eventually(what, check) {
-  const end = Date.now() + PATIENCE_MS;
+  const end = Date.now() + TIMEOUT_MS;
   for (;;) {
     const found = await Promise.resolve().then(check).catch(() => undefined);
     if (found) return found;
@@ -113,9 +113,9 @@ export function load(nodes) {
 }
 
 export const inSync = (node, size) =>
-  eventually("all members are in sync", async () => {
+  eventually("all nodes are in sync", async () => {
     const { members } = await node.call("GET", "/cluster");
-    return members.length === size - 1 && members.every((member) => member.in_sync && member.state === "alive");
+    return members.length === size - 1 && members.every((peer) => peer.in_sync && peer.state === "alive");
   });
 
 export async function browser() {

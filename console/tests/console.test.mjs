@@ -122,32 +122,32 @@ async function isAccessible(page) {
 
 test("a browser that opens the node sees the health of its cluster", async () => {
   const { page, done } = await open(three.nodes[0].url);
-  await page.getByText("All 3 members are up and hold the same data.").waitFor();
+  await page.getByText("All 3 nodes are up and hold the same data.").waitFor();
   assert.match(page.url(), /\/console$/);
-  const members = page.getByRole("region", { name: "Members" }).getByRole("row");
-  assert.equal(await members.count(), 4);
-  assert.equal(await members.getByText("up to date").count(), 3);
-  await eventually("every member says how much memory it uses", async () => (await members.getByText(/KiB|MiB|\d B$/).count()) === 3);
-  for (const { ports } of three.nodes) await members.getByText(`127.0.0.1:${ports.redis}`).waitFor();
-  assert.equal(await members.getByText("replica").count(), 2);
+  const rows = page.getByRole("region", { name: "Nodes" }).getByRole("row");
+  assert.equal(await rows.count(), 4);
+  assert.equal(await rows.getByText("up to date").count(), 3);
+  await eventually("every node says how much memory it uses", async () => (await rows.getByText(/KiB|MiB|\d B$/).count()) === 3);
+  for (const { ports } of three.nodes) await rows.getByText(`127.0.0.1:${ports.redis}`).waitFor();
+  assert.equal(await rows.getByText("replica").count(), 2);
   await done();
 });
 
-test("the home node and its term are shown, also after a failover", async () => {
+test("the primary and its term are shown, also after a failover", async () => {
   const { page, done } = await open(`${three.nodes[0].url}/console`);
-  const { home, term } = await three.nodes[0].call("POST", "/cluster/failover", {});
+  const { primary, term } = await three.nodes[0].call("POST", "/cluster/failover", {});
   const { node, members } = await three.nodes[0].call("GET", "/cluster");
-  const address = [node, ...members].find(({ id }) => id === home).http_addr;
-  const sentence = page.getByText(`The home node is ${address}, in term ${term}.`);
+  const address = [node, ...members].find(({ id }) => id === primary).http_addr;
+  const sentence = page.getByText(`The primary is ${address}, in term ${term}.`);
   await sentence.waitFor();
-  const row = page.getByRole("region", { name: "Members" }).getByRole("row").filter({ hasText: "home node" });
+  const row = page.getByRole("region", { name: "Nodes" }).getByRole("row").filter({ hasText: "primary" });
   await row.getByRole("link", { name: address }).click();
-  await page.getByRole("definition").getByText("home node").waitFor();
+  await page.getByRole("definition").getByText("primary").waitFor();
   await sentence.waitFor();
 
-  const json = { node: { ...node, home: false }, members: [], keys: 0, term: 7 };
+  const json = { node: { ...node, primary: false }, members: [], keys: 0, term: 7 };
   await page.route("**/cluster", (route) => route.fulfill({ json }));
-  await page.getByText("This node hears no home node. The last term is 7.").waitFor();
+  await page.getByText("This node hears no primary. The last term is 7.").waitFor();
   await done();
 });
 
@@ -162,7 +162,7 @@ test("a full or slowed node says what to do, and garbage alone is no warning", a
     [{ full: 1 }, "The memory of this node is full.", "turn on eviction if this is a cache"],
     [{ slowed: 1 }, "writes are slowed down", "Raise max_memory."],
     [{ garbage_bytes: 2 }, "The memory of this node is 93 % full."],
-    [{ garbage_bytes: 15 }, "All 3 members are up"],
+    [{ garbage_bytes: 15 }, "All 3 nodes are up"],
   ]) {
     gauges = now;
     for (const text of texts) await page.getByText(text).waitFor();
@@ -591,7 +591,7 @@ test("an error in one view breaks no other", async () => {
   await answer("/slow-requests", { requests: [null] });
   await visit(page, "Overview");
   await failure.waitFor();
-  await page.getByRole("region", { name: "Members" }).waitFor();
+  await page.getByRole("region", { name: "Nodes" }).waitFor();
   await page.unrouteAll();
   await page.getByRole("button", { name: "Try again" }).click();
   await page.getByRole("heading", { name: "Slow requests" }).waitFor();
@@ -710,22 +710,22 @@ test("any call can be tried, and is shown as a command", async () => {
 test("the page recovers when its node was killed and comes back", async () => {
   const [first, , third] = three.nodes;
   const { page, done } = await open(`${first.url}/console`);
-  await page.getByText("All 3 members are up").waitFor();
+  await page.getByText("All 3 nodes are up").waitFor();
   await third.kill();
-  await page.getByText(/2 of 3 members are up\. .* is down/).waitFor();
+  await page.getByText(/2 of 3 nodes are up\. .* is down/).waitFor();
   await first.call("POST", "/add", { key: "missed", value: "v" });
   await page.getByText("No, better not:").waitFor();
   await find(page, "missed");
-  await page.getByRole("region", { name: "Copies" }).getByText(/the member is down|timed out|reach/).waitFor();
+  await page.getByRole("region", { name: "Copies" }).getByText(/the node is down|timed out|reach/).waitFor();
   await third.start();
   await visit(page, "Overview");
-  await page.getByText("All 3 members are up").waitFor();
+  await page.getByText("All 3 nodes are up").waitFor();
   await first.kill();
   const problem = page.getByRole("alert").filter({ hasText: "This node does not answer" });
   await problem.waitFor();
   await first.start();
   await problem.waitFor({ state: "detached" });
-  await page.getByText("All 3 members are up").waitFor();
+  await page.getByText("All 3 nodes are up").waitFor();
   await done();
 });
 
@@ -814,14 +814,14 @@ test("a partitioned cluster shows all its keys, its map, moves and missing copie
   const { nodes, stop } = await cluster(2, ["--copies", "1", "--transfer-rate", "1KiB"]);
   try {
     const { page, done } = await open(`${nodes[0].url}/console`);
-    await page.getByText("All 2 members are up and in sync.").waitFor();
+    await page.getByText("All 2 nodes are up and in sync.").waitFor();
     await visit(page, "Partitions");
-    await page.getByRole("img", { name: "home node: 2,048; other copy: 0; moving here: 0" }).nth(1).waitFor();
+    await page.getByRole("img", { name: "primary: 2,048; other copy: 0; moving here: 0" }).nth(1).waitFor();
 
     // So much data takes minutes to move.
     await nodes[0].redis(...Array.from({ length: 200 }, (_, at) => ["SET", `key:${at}`, "v".repeat(10_000)]));
     await visit(page, "Overview");
-    await page.getByText("home of 2,048 partitions").nth(1).waitFor();
+    await page.getByText("primary of 2,048 partitions").nth(1).waitFor();
     await visit(page, "Data");
     await beginWith(page.getByRole("treeitem"), ["key:|200 keys", ...times(20, (at) => new RegExp(`^${at}\\|string`))]);
     await visit(page, "Memory");

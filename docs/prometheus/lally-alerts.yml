@@ -8,23 +8,23 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is not ready; GET /readyz says why"
-      - alert: LallyMemberDown
-        expr: lally_members{state="down"} > 0
+      - alert: LallyPeerDown
+        expr: lally_peers{state="down"} > 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} sees {{ $value }} members as down"
-      - alert: LallyMemberBehind
-        expr: lally_member_lag_seconds > 600
+          summary: "{{ $labels.instance }} sees {{ $value }} peers as down"
+      - alert: LallyPeerBehind
+        expr: lally_peer_lag_seconds > 600
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.member }} has been behind {{ $labels.instance }} for {{ $value | humanizeDuration }}"
-      - alert: LallyMembersDisagree
-        expr: max by (job) (lally_members{state="alive"}) - min by (job) (lally_members{state="alive"}) > 0
+          summary: "{{ $labels.peer }} has been behind {{ $labels.instance }} for {{ $value | humanizeDuration }}"
+      - alert: LallyPeersDisagree
+        expr: max by (job) (lally_peers{state="alive"}) - min by (job) (lally_peers{state="alive"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "nodes disagree on how many members are up; the network between them may be partitioned"
+          summary: "nodes disagree on how many nodes are up; the network between them may be partitioned"
       - alert: LallyPartitionsDown
         expr: max by (job) (lally_partitions_down) > 0
         for: 1m
@@ -95,7 +95,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} slows writes down because tombstones fill its memory; bring back members that are down, or raise max_memory"
+          summary: "{{ $labels.instance }} slows writes down because tombstones fill its memory; bring back nodes that are down, or raise max_memory"
       - alert: LallyDiskBehind
         expr: lally_log_unsynced_seconds > 1.5
         for: 1m
@@ -121,12 +121,12 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "the clocks of {{ $labels.instance }} and {{ $labels.member }} are {{ $value }} s apart"
+          summary: "the clocks of {{ $labels.instance }} and {{ $labels.peer }} are {{ $value }} s apart"
       - alert: LallyWrongPeer
         expr: rate(lally_peer_call_failures_total{reason=~"refused|protocol"}[5m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} and {{ $labels.member }} do not understand each other: {{ $labels.reason }}"
+          summary: "{{ $labels.instance }} and {{ $labels.peer }} do not understand each other: {{ $labels.reason }}"
       - alert: LallyFileDescriptors
         expr: process_open_fds{job=~".*lally.*"} > 0.8 * process_max_fds{job=~".*lally.*"}
         for: 5m

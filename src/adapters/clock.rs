@@ -2,12 +2,11 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use lally_domain::Timestamp;
+use lally_ports::Clock;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::domain::Timestamp;
-use crate::ports::Clock;
-
-/// A clock that nobody sets. It also runs while the machine is suspended, if the system has such a clock.
+/// A monotonic clock. It includes the time that the machine is suspended, if the system has such a clock.
 #[cfg(target_os = "linux")]
 const UPTIME: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]

@@ -1,10 +1,10 @@
-//! `DashStore`: the store of the binary, made of one `DashMap` for each partition.
+//! `DashStore`: the production in-memory store, with one `DashMap` for each partition.
 //!
-//! A map goes from the hash of a key to its record, which has the key. So a slot takes 16 bytes, and neither growing nor finding
-//! the next records of a scan has to look at a record.
+//! Each map goes from the hash of a key to its record, which contains the key. So a slot takes 16 bytes, and
+//! neither resizing a map nor finding the next records of a scan has to read a record.
 //!
-//! A map that gets large, as with many keys under one tag, is split by further bits of the hashes. So growing and scanning take
-//! little time at once, however the keys are spread.
+//! A map that gets large, as with many keys under one hash tag, is split by further bits of the hashes. So each
+//! resize and each scan step stays short, however the keys are distributed.
 
 use std::hash::{BuildHasher, Hasher};
 use std::ops::RangeInclusive;
@@ -12,59 +12,59 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dashmap::{DashMap, Entry};
+use lally_domain::{KeyHash, PARTITIONS, Partition, Record};
+use lally_ports::{ChangeRecord, Store, VisitRecord};
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use rapidhash::fast::RandomState;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::domain::{KeyHash, PARTITIONS, Partition, Record};
-use crate::ports::{ChangeRecord, Store, VisitRecord};
-
-/// A map with more records is split.
+/// A map is split when it has more records than this.
 const MAX_RECORDS: usize = 1_600;
 
 /// The number of bits by which a map is split.
 const SPLIT_BITS: u32 = 3;
 
-/// The fewest that `DashMap` allows.
+/// The number of `DashMap` shards in each map: the fewest that it allows.
 const SHARDS: usize = 2;
 
-/// Most scans want only a few records. So many are put in order first.
+/// How many records a scan sorts first, before the rest. Most scans need only a few records.
 const FIRST_RECORDS: usize = 16;
 
-/// A store for many threads.
+/// A thread-safe in-memory store.
 pub struct DashStore {
     partitions: Box<[Range]>,
-    /// The number of records in each. A scan of a small store passes many that are empty.
+    /// The number of records in each partition. It lets a scan skip the empty ones, which a small store has many of.
     lens: Box<[AtomicUsize]>,
 }
 
 /// The records whose hashes begin with certain bits.
 #[derive(Default)]
 struct Range {
-    /// Set when it is split. Then it has no map any more.
+    /// The subranges, once this range has been split. It then has no map of its own.
     parts: OnceLock<Box<[Self; 1 << SPLIT_BITS]>>,
-    /// The lock is only taken exclusively to make the map and to split it.
+    /// The records of this range. The write lock is only taken to create the map and to split it.
     map: RwLock<Option<Map>>,
 }
 
 struct Map {
     records: DashMap<u64, Record, Spread>,
-    /// Records whose hash another key had taken first, by their keys. That needs 2^26 keys in one partition, or an attacker. They
-    /// only change while the entry of their hash in `records` is locked.
+    /// Records whose hash collides with that of an earlier key, indexed by key. A collision needs 2^26 keys in one
+    /// partition, or an attacker. They only change while the entry of their hash in `records` is locked.
     others: OnceLock<Box<ByKey>>,
 }
 
-/// Records with their hashes.
+/// A map from a key to its hash and its record.
 type ByKey = DashMap<Box<[u8]>, (u64, Record), RandomState>;
 
-/// Places hashes in a map. It has a random seed, so nobody can choose hashes that collide there.
+/// The hasher of a map. It has a random seed, so an attacker cannot choose hashes that collide in the map.
 ///
-/// It also gives the two shards of each map other shares of the records. If all shards had the same size, they would all double at
-/// about the same number of keys. Half of the slots would be empty then, and nobody would use the memory that they have left.
+/// It also splits the records unevenly between the two shards, at a random ratio for each map. If all shards had
+/// the same size, they would all double at about the same number of keys. Half of the slots would be empty then,
+/// and the memory that they freed would not be reused.
 #[derive(Clone, Copy)]
 struct Spread {
     seed: u64,
-    /// The share of the second shard, of 256.
+    /// The fraction of records that go to the second shard, out of 256.
     share: u8,
     hash: u64,
 }
@@ -140,7 +140,7 @@ impl Store for DashStore {
         if growth == 0 {
             return;
         }
-        // The slots of removed records are not always used again. So a map also grows when keys only come and go.
+        // The slots of removed records are not always reused. So a map also grows when keys are only added and removed.
         if growth < 0 && map.records.len() * 5 < map.records.capacity() * 2 {
             map.records.shrink_to_fit();
         }
@@ -164,7 +164,7 @@ impl Store for DashStore {
 }
 
 impl Range {
-    /// The range without parts to which a hash belongs, the number of bits that its hashes have in common, and its map.
+    /// Finds the leaf range that contains `hash`. Returns it, the length in bits of its hash prefix, and its map.
     fn find(&self, hash: u64) -> (&Self, u32, Option<MappedRwLockReadGuard<'_, Map>>) {
         let (mut range, mut bits) = (self, Partition::BITS);
         loop {
@@ -173,7 +173,7 @@ impl Range {
                 bits += SPLIT_BITS;
             }
             let map = range.map.read();
-            // Unless it was split a moment ago.
+            // Retries if the range was split in the meantime.
             if range.parts.get().is_none() {
                 return (range, bits, RwLockReadGuard::try_map(map, Option::as_ref).ok());
             }
@@ -187,7 +187,7 @@ impl Range {
         }
     }
 
-    /// Does nothing while somebody uses the map. The next new record tries again.
+    /// Splits the map into subranges. Does nothing while the map is in use. The next insert retries.
     fn split(&self, bits: u32) {
         let Some(mut held) = self.map.try_write() else { return };
         let Some(Map { records, others }) = held.take() else { return };
@@ -202,7 +202,7 @@ impl Range {
         self.parts.get_or_init(|| parts);
     }
 
-    /// Its hashes begin with `prefix`, which has so many `bits`. Returns whether the scan goes on.
+    /// Scans this range, whose hashes begin with `prefix` of length `bits`. Returns whether the scan should continue.
     fn scan(
         &self,
         (prefix, bits): (u64, u32),
@@ -222,7 +222,7 @@ impl Range {
     }
 }
 
-/// The part of a range for a hash. A range with more than [`MAX_RECORDS`] hashes has bits left for that.
+/// The subrange that contains `hash`. A range with more than [`MAX_RECORDS`] hashes has enough bits left to split.
 #[expect(clippy::indexing_slicing, reason = "the index has as many bits as the length")]
 const fn part(parts: &[Range; 1 << SPLIT_BITS], hash: u64, bits: u32) -> &Range {
     &parts[(hash << bits >> (u64::BITS - SPLIT_BITS)) as usize]
@@ -241,7 +241,7 @@ impl Map {
         self.others.get_or_init(|| Box::new(new_map()))
     }
 
-    /// Returns by how many records it has grown.
+    /// Applies `change` to the record of a key. Returns the change in the number of records.
     fn update(&self, hash: u64, key: &[u8], change: &mut ChangeRecord<'_>) -> isize {
         let entry = match self.records.entry(hash) {
             Entry::Occupied(mut held) if held.get().key() == key => {
@@ -274,10 +274,10 @@ impl Map {
         1
     }
 
-    /// Returns whether the scan goes on.
+    /// Visits the records within `range` in hash order. Returns whether the scan should continue.
     fn scan(&self, range: &RangeInclusive<u64>, visit: &mut VisitRecord<'_>) -> bool {
         let mut hashes = Vec::with_capacity(self.records.len());
-        // An iterator would count a reference for each record, which takes several times as long.
+        // An iterator would update a reference count for each record, which takes several times as long.
         self.records.retain(|hash, _| {
             hashes.extend(Some(*hash).filter(|hash| range.contains(hash)));
             true
@@ -315,7 +315,7 @@ impl Map {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{Entry, Key, KeyedEntry, NodeId, Timestamp, Version};
+    use lally_domain::{Entry, Key, KeyedEntry, NodeId, Timestamp, Version};
 
     fn longest_map(range: &Range) -> usize {
         match range.parts.get() {
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn many_keys_under_one_tag_are_in_small_maps() {
+    fn many_keys_under_one_tag_are_split_into_small_maps() {
         let (store, version) = (DashStore::new(), Version::new(Timestamp::ZERO, NodeId::new(1)));
         for number in 0..20_000 {
             let write = KeyedEntry::new(

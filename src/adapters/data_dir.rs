@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! LOCK            locked while a node uses the directory
-//! node.json       who the node is, and the members that it knows
-//! addresses.json  the last IP addresses of members that advertise names
+//! node.json       the node's identity, and the peers that it knows
+//! addresses.json  the last known IP addresses of peers that advertise DNS names
 //! outbox/         changes that wait for webhooks, in a directory for each
-//! quarantine/     entries that were taken out, never deleted by Lally
+//! quarantine/     entries that were removed from the store, never deleted by Lally
 //! log/            the log; a file INCOMPLETE in it means that records are missing
 //! log.bak-<time>  logs that were set aside, never deleted by Lally
 //! log.draft/      a log that is being written; after a crash it is useless
@@ -22,18 +22,17 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use crate::domain::Timestamp;
-
 use files::{exists, failed, names_in};
 pub use files::{remove_dir, set_aside, sync_dir};
+use lally_domain::Timestamp;
 
-/// Only the owner has access, because the directory holds users' data.
+/// The permissions of the directory. Only the owner has access, because it holds users' data.
 const MODE: u32 = 0o700;
 
 const DRAFT: &str = "log.draft";
 const STAGED: &str = "log.new";
 
-/// Marks a log that lacks some of the node's records.
+/// The marker file of a log from which some of the node's records are missing.
 const INCOMPLETE: &str = "INCOMPLETE";
 const INCOMPLETE_TEXT: &str = "\
 Records are missing from this log. At its next start the node rejoins its cluster before it counts
@@ -51,7 +50,7 @@ pub struct DataDir {
 /// Why a data directory cannot be used. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Another process uses it.
+    /// Another process has locked the directory.
     #[error(
         "the data directory {path} is in use by another process; stop it, or choose another --data-dir"
     )]
@@ -59,7 +58,7 @@ pub enum DataDirError {
         /// The directory.
         path: PathBuf,
     },
-    /// It is a log or a backup, not a data directory.
+    /// The directory is a log or a backup, not a data directory.
     #[error(
         "{path} is a log or a backup, not a data directory; to start from it, use a separate data directory: --data-dir PATH --replay-log {path}"
     )]
@@ -67,7 +66,7 @@ pub enum DataDirError {
         /// The directory.
         path: PathBuf,
     },
-    /// It belongs to another user, who could not read files written by root.
+    /// The directory belongs to another user, who could not read files written by root.
     #[error(
         "the data directory {path} belongs to the user {uid}, who cannot read files written by root; run this as that user: sudo -u '#{uid}' lally ..."
     )]
@@ -157,7 +156,7 @@ impl DataDir {
         exists(&self.log_dir().join(INCOMPLETE))
     }
 
-    /// Removes the mark of an incomplete log. Only call this once it is saved elsewhere that the node must join.
+    /// Removes the marker of an incomplete log. Call this only after the need to rejoin is persisted elsewhere.
     ///
     /// # Errors
     /// [`DataDirError`].
@@ -175,12 +174,12 @@ impl DataDir {
         metadata_path(&self.path)
     }
 
-    /// The file with the last IP addresses of members that advertise names.
+    /// The file with the last known IP addresses of peers that advertise DNS names.
     pub fn addresses_path(&self) -> PathBuf {
         self.path.join("addresses.json")
     }
 
-    /// The directory for entries that were taken out of the store.
+    /// The directory for quarantined entries, which were removed from the store.
     pub fn quarantine_dir(&self) -> PathBuf {
         self.path.join("quarantine")
     }
@@ -315,7 +314,7 @@ pub fn data_dir_of(log: &Path) -> Result<Option<PathBuf>, DataDirError> {
     Ok(None)
 }
 
-/// Marks a log that is being written as incomplete, durably. It lacks some of the node's records.
+/// Durably marks a log that is being written as incomplete: some of the node's records are missing from it.
 ///
 /// # Errors
 /// [`DataDirError`].
@@ -362,7 +361,7 @@ mod tests {
     const NOW: Timestamp = Timestamp::from_nanos(1_795_519_800_000_000_000);
 
     #[test]
-    fn the_directory_is_created_for_the_owner_alone() {
+    fn directory_is_created_with_owner_only_access() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("a/b");
         let _dir = DataDir::open(&path).unwrap();
@@ -370,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_no_data_directory_and_is_left_as_it_is() {
+    fn backup_is_rejected_as_data_directory_and_left_unchanged() {
         let temp = tempfile::tempdir().unwrap();
         for name in ["0000000000000001.snap", "0000000000000001.log"] {
             let dir = temp.path().join(name.replace('.', "-"));
@@ -384,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_owner_is_refused_until_the_first_is_gone() {
+    fn second_open_fails_while_directory_is_locked() {
         let temp = tempfile::tempdir().unwrap();
         let first = DataDir::open(temp.path()).unwrap();
         let refused = DataDir::open(temp.path()).unwrap_err();
@@ -394,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_set_aside_keeps_its_contents_also_twice_in_a_second() {
+    fn setting_log_aside_twice_in_one_second_keeps_both() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::open(temp.path()).unwrap();
         assert_eq!(dir.set_log_aside(NOW).unwrap(), None);
@@ -409,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swap_that_was_interrupted_is_finished_at_the_next_start() {
+    fn interrupted_swap_is_finished_at_next_start() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::open(temp.path()).unwrap();
         fs::create_dir(dir.log_dir()).unwrap();
@@ -424,9 +423,9 @@ mod tests {
         assert!(dir.has_log().unwrap() && dir.log_dir().join("new.log").exists());
     }
 
-    /// Otherwise it would bring back removed keys when the log is lost later.
+    /// A leftover staged log would bring back removed keys if the current log is lost later.
     #[test]
-    fn a_swap_that_did_not_come_to_the_present_log_is_given_up() {
+    fn staged_log_is_discarded_if_swap_had_not_begun() {
         let temp = tempfile::tempdir().unwrap();
         for name in ["log", "log.new"] {
             fs::create_dir(temp.path().join(name)).unwrap();
@@ -439,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_without_a_segment_is_no_log() {
+    fn directory_without_log_files_is_not_a_log() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::open(temp.path()).unwrap();
         assert!(!dir.has_log().unwrap());
@@ -453,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_cannot_be_looked_at_is_not_a_missing_one() {
+    fn unreadable_log_is_not_treated_as_missing() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::open(temp.path()).unwrap();
         // A file instead of a directory, and a link to itself.
@@ -469,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_cannot_be_looked_at_is_not_begun_anew() {
+    fn unreadable_directory_is_not_reinitialized() {
         let temp = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("LOCK", temp.path().join("LOCK")).unwrap();
         let refused = DataDir::open(temp.path()).unwrap_err().to_string();
@@ -478,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn an_incomplete_log_says_so_until_it_is_unmarked() {
+    fn log_stays_incomplete_until_unmarked() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::open(temp.path()).unwrap();
         dir.unmark_log().unwrap();
@@ -497,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_and_its_files_belong_to_their_data_directory_and_copies_to_none() {
+    fn data_dir_is_found_for_live_log_but_not_for_copies() {
         let temp = tempfile::tempdir().unwrap();
         let root = temp.path().canonicalize().unwrap();
         for log in ["data/log", "data/log.bak-1", "data/log/log.bak-1", "elsewhere/log"] {
@@ -524,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn a_staged_log_takes_the_place_of_the_present_one() {
+    fn staged_log_replaces_current_log() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::open(temp.path()).unwrap();
         fs::create_dir(dir.log_dir()).unwrap();

@@ -17,14 +17,13 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use lally_domain::layout::{Layout, ShardId};
+use lally_domain::{NodeId, NodeInfo, Phase};
+use lally_ports::{LayoutMetadata, MetadataError, MetadataStore, NodeMetadata};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::domain::layout::{Layout, ShardId};
-use crate::domain::{Member, NodeId, Phase};
-use crate::ports::{LayoutMetadata, MetadataError, MetadataStore, NodeMetadata};
-
-/// Extra space for members that are not in the metadata yet. It is enough for at least twenty.
+/// Extra space for nodes that are not in the metadata yet. It is enough for at least twenty.
 const ROOM_BYTES: u64 = 4_096;
 
 /// If a draft is longer than the text by more than this, it is truncated instead of filled with blanks.
@@ -48,7 +47,7 @@ enum Names {
 }
 
 impl JsonMetadata {
-    /// Metadata in this file.
+    /// A store for the metadata in the file at `path`.
     pub fn new(path: &Path) -> Self {
         Self { path: path.to_owned(), replacing: Arc::default() }
     }
@@ -65,7 +64,7 @@ impl JsonMetadata {
         };
         let unreadable = |what: String| {
             self.error(&format!(
-                "invalid content: {what}; move the file away and start a new node: with --fresh to get the data from the other members, or with --replay-log and the `log` directory beside it to keep this node's data"
+                "invalid content: {what}; move the file away and start a new node: with --fresh to get the data from the other nodes, or with --replay-log and the `log` directory beside it to keep this node's data"
             ))
         };
         let form: MetadataForm =
@@ -182,7 +181,8 @@ struct MetadataForm {
     #[serde(default)]
     term: u64,
     cluster: String,
-    members: Vec<MemberForm>,
+    #[serde(rename = "members")]
+    nodes: Vec<NodeForm>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     replacements: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -194,7 +194,7 @@ struct MetadataForm {
 struct LayoutForm {
     layout: Layout,
     terms: BTreeMap<ShardId, u64>,
-    /// In Base64.
+    /// The saved consensus state, in Base64.
     consensus: String,
 }
 
@@ -221,7 +221,7 @@ impl TryFrom<LayoutForm> for LayoutMetadata {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct MemberForm {
+struct NodeForm {
     id: String,
     generation: u64,
     phase: PhaseForm,
@@ -245,7 +245,7 @@ impl From<&NodeMetadata> for MetadataForm {
             phase: metadata.phase.into(),
             term: metadata.term,
             cluster: metadata.cluster.clone(),
-            members: metadata.members.iter().map(MemberForm::from).collect(),
+            nodes: metadata.nodes.iter().map(NodeForm::from).collect(),
             replacements: metadata.replacements.iter().map(NodeId::to_string).collect(),
             partitioning: (metadata.layout != LayoutMetadata::default())
                 .then(|| (&metadata.layout).into()),
@@ -264,7 +264,7 @@ impl TryFrom<MetadataForm> for NodeMetadata {
             term: form.term,
             cluster: form.cluster,
             layout: form.partitioning.map(TryInto::try_into).transpose()?.unwrap_or_default(),
-            members: form.members.into_iter().map(Member::try_from).collect::<Result<_, _>>()?,
+            nodes: form.nodes.into_iter().map(NodeInfo::try_from).collect::<Result<_, _>>()?,
             replacements: form
                 .replacements
                 .iter()
@@ -274,22 +274,22 @@ impl TryFrom<MetadataForm> for NodeMetadata {
     }
 }
 
-impl From<&Member> for MemberForm {
-    fn from(member: &Member) -> Self {
+impl From<&NodeInfo> for NodeForm {
+    fn from(node: &NodeInfo) -> Self {
         Self {
-            id: member.id.to_string(),
-            generation: member.generation,
-            phase: member.phase.into(),
-            grpc_addr: member.grpc_addr.clone(),
-            http_addr: member.http_addr.clone(),
+            id: node.id.to_string(),
+            generation: node.generation,
+            phase: node.phase.into(),
+            grpc_addr: node.grpc_addr.clone(),
+            http_addr: node.http_addr.clone(),
         }
     }
 }
 
-impl TryFrom<MemberForm> for Member {
+impl TryFrom<NodeForm> for NodeInfo {
     type Error = String;
 
-    fn try_from(form: MemberForm) -> Result<Self, String> {
+    fn try_from(form: NodeForm) -> Result<Self, String> {
         Ok(Self {
             id: parse_id(&form.id)?,
             generation: form.generation,
@@ -329,7 +329,7 @@ mod tests {
     use super::*;
 
     fn metadata() -> NodeMetadata {
-        let member = |id, phase| Member {
+        let node_info = |id, phase| NodeInfo {
             id: NodeId::new(id),
             generation: id,
             phase,
@@ -341,10 +341,10 @@ mod tests {
             generation: 3,
             phase: Phase::Joined,
             cluster: "lally".into(),
-            members: vec![
-                member(1, Phase::Joining),
-                member(2, Phase::Joined),
-                member(3, Phase::Left),
+            nodes: vec![
+                node_info(1, Phase::Joining),
+                node_info(2, Phase::Joined),
+                node_info(3, Phase::Left),
             ],
             term: 0,
             replacements: vec![NodeId::new(2)],
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn metadata_comes_back_as_it_was_saved() {
+    async fn metadata_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         let file = JsonMetadata::new(&dir.path().join("node.json"));
         assert_eq!(file.load().await, Ok(None));
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn garbage_is_refused_with_the_file_and_what_to_do() {
+    async fn invalid_file_error_names_file_and_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.json");
         for garbage in ["", "{", "[]", r#"{"id":"xyz"}"#, "\u{0}\u{0}"] {

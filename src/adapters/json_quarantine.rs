@@ -11,12 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use lally_domain::{KeyedEntry, Timestamp, Value};
+use lally_formats::entry_json::{JsonBytes, JsonValue, time_text};
+use lally_ports::{Quarantine, QuarantineError};
 use parking_lot::Mutex;
 use serde::Serialize;
-
-use crate::adapters::entry_json::{JsonBytes, JsonValue, time_text};
-use crate::domain::{KeyedEntry, Timestamp, Value};
-use crate::ports::{Quarantine, QuarantineError};
 
 /// A quarantine in a directory.
 #[derive(Debug, Clone)]
@@ -32,7 +31,7 @@ struct Line<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     member: Option<JsonBytes<'a>>,
     value: Option<JsonValue<'a>>,
-    /// What a share of a counter amounts to.
+    /// The amount, if the entry is one process's share of a counter.
     #[serde(skip_serializing_if = "Option::is_none")]
     sum: Option<i64>,
     timestamp: String,
@@ -127,17 +126,17 @@ impl Quarantine for JsonQuarantine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{Entry, Key, NodeId, Version};
+    use lally_domain::{Entry, Key, NodeId, Version};
 
     #[tokio::test]
-    async fn entries_are_lines_that_say_everything_and_two_lives_have_a_file_each() {
+    async fn entries_are_json_lines_in_one_file_per_start() {
         let dir = tempfile::tempdir().unwrap();
         let version = Version::new(Timestamp::from_nanos(1_500_000_000), NodeId::new(7));
         let entry = Entry::live(version, Value::new("a \"b\"\n"));
         let ghost = KeyedEntry::new(Key::new("k").unwrap(), entry);
         let now = Timestamp::from_nanos(3_000_000_000);
         let mut places = Vec::new();
-        for _life in 0..2 {
+        for _run in 0..2 {
             let quarantine = JsonQuarantine::new(&dir.path().join("quarantine"));
             for _ in 0..2 {
                 places
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_directory_that_cannot_be_written_is_an_error_with_its_name() {
+    async fn unwritable_directory_error_names_directory() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let quarantine = JsonQuarantine::new(&file.path().join("quarantine"));
         let version = Version::new(Timestamp::ZERO, NodeId::new(7));

@@ -12,14 +12,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use lally_domain::{Access, Role};
+use lally_ports::Authenticator;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use crate::domain::{Access, Role};
-use crate::ports::Authenticator;
-
-/// With more tokens, comparing them would be most of the cost of a request.
+/// The maximum number of tokens. With more, comparing them would be most of the cost of a request.
 const MAX_TOKENS: usize = 1_000;
 
 const MAX_FILE_BYTES: u64 = 1_024 * 1_024;
@@ -45,16 +44,16 @@ pub struct TokenFile {
 /// Whether a name in `deny` is that of a Redis command or of a group of them. A typo must not allow a command.
 pub type CanDeny = fn(&str) -> bool;
 
-/// What a new token is to allow.
+/// The name and the permissions of a token to create.
 #[derive(Debug, Clone, Copy)]
 pub struct NewToken<'a> {
-    /// Its name in the file.
+    /// The name of the token in the file.
     pub name: &'a str,
-    /// Its role.
+    /// The role of the token.
     pub role: Role,
-    /// The prefixes of its keys and channels. None means all.
+    /// The prefixes of the keys and channels that the token may access. Empty means all.
     pub prefixes: &'a [String],
-    /// The Redis commands that it must not call.
+    /// The Redis commands that the token must not call.
     pub deny: &'a [String],
 }
 
@@ -312,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_was_made_gives_what_it_was_made_for_and_is_not_in_the_file() {
+    fn created_token_grants_its_access_and_is_not_stored_in_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("tokens.yml");
         let prefixes = ["user:".to_owned(), "a\"b\\é: ".to_owned()];
@@ -337,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_tokens_is_for_its_owner_only_and_stays_as_it_is_when_nothing_is_added() {
+    fn token_file_is_owner_only_and_unchanged_by_failed_create() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("tokens.yml");
@@ -364,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_made_elsewhere_counts_too() {
+    fn externally_computed_hash_is_accepted() {
         // printf secret | sha256sum
         let hash = "2BB80D537B1DA3E38BD30361AA855686BDE0EACD7162FEF6A25FE97BF527A25B";
         let (_dir, path) = written(&format!("- {{name: a, role: write, sha256: {hash}}}"));
@@ -374,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_the_entry_and_what_is_expected() {
+    fn invalid_entry_error_names_file_and_expected_form() {
         let hash = "0".repeat(64);
         for (text, says) in [
             ("name: a".to_owned(), "expected a list"),
@@ -405,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reload_takes_what_is_there_now_and_keeps_what_was_if_that_is_wrong() {
+    fn reload_replaces_tokens_unless_file_is_invalid() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("tokens.yml");
         let old = create(&path, "old", Role::Read, &[]).unwrap();

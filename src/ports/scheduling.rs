@@ -1,8 +1,8 @@
 //! `yield_to_ready_tasks`: lets all tasks that are ready go first. The application and the adapters both use it.
 //!
-//! What many tasks have to send can then leave together: requests to a peer, responses to clients, or writes to the
-//! log. That costs a fraction of sending each by itself (figures in `docs/performance.md`), and a single task does not
-//! wait, because nobody is before it.
+//! This lets the output of many tasks be batched: requests to a peer, responses to clients, or writes to the
+//! log. That costs a fraction of sending each separately (figures in `docs/performance.md`). A lone task is not
+//! delayed, because no other task is ahead of it.
 
 use std::future::poll_fn;
 use std::task::Poll;

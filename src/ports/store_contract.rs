@@ -1,20 +1,18 @@
 //! The contract of [`Store`], as tests that anybody can run on a store of their own.
 //!
-//! ```
-//! lally::ports::store_contract::check(lally::adapters::dash_store::DashStore::new);
-//! ```
+//! `examples/custom_store.rs` shows how to call [`check`].
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::thread;
 
-use crate::domain::{
+use lally_domain::{
     Entry, Key, KeyChange, KeyHash, KeyedEntry, NodeId, Record, Timestamp, Version,
 };
 
-use super::Store;
+use crate::Store;
 
-/// More than most machines have cores, so that some are interrupted anywhere.
+/// More threads than most machines have cores, so that threads are preempted at arbitrary points.
 const THREADS: u64 = 8;
 
 /// Runs all tests, each on a store from `new`, which must be empty. Takes less than a second.
@@ -29,12 +27,12 @@ pub fn check<S: Store>(new: impl Fn() -> S) {
         |number| (number % 3).wrapping_neg(),
     ];
     for (hash, keys) in layouts.into_iter().zip([3_000, 10_000, 60]) {
-        holds_what_a_sorted_map_holds(&new(), keys, hash);
-        no_update_is_lost_and_no_scan_misses_a_record(&new(), keys, hash);
+        check_matches_sorted_map(&new(), keys, hash);
+        check_concurrent_updates_and_scans(&new(), keys, hash);
     }
 }
 
-/// A number for a key, which the tests keep in its record as a timestamp. 0 means that the record is empty.
+/// Reads the test's number from a record, where it is stored as a timestamp. 0 means that the record is empty.
 fn number_in(record: &Record) -> u64 {
     record.newest().as_nanos()
 }
@@ -69,13 +67,13 @@ fn scan(store: &impl Store, range: RangeInclusive<u64>, limit: usize) -> Vec<(u6
         seen.push((hash.as_u64(), key, number_in(record)));
         seen.len() < limit
     });
-    assert!(seen.len() <= limit, "scan has gone on after `visit` returned false");
+    assert!(seen.len() <= limit, "scan continued after `visit` returned false");
     assert!(seen.is_sorted_by_key(|(hash, ..)| *hash), "scan is not in the order of the hashes");
     seen.sort_unstable();
     seen
 }
 
-fn holds_what_a_sorted_map_holds(store: &impl Store, keys: u64, hash: fn(u64) -> u64) {
+fn check_matches_sorted_map(store: &impl Store, keys: u64, hash: fn(u64) -> u64) {
     let mut model = BTreeMap::new();
     let rounds: [fn(u64) -> u64; 4] = [|key| key % 5, |key| key + 1, |key| key % 2, |_| 0];
     for number in rounds {
@@ -105,11 +103,7 @@ fn holds_what_a_sorted_map_holds(store: &impl Store, keys: u64, hash: fn(u64) ->
     }
 }
 
-fn no_update_is_lost_and_no_scan_misses_a_record(
-    store: &impl Store,
-    keys: u64,
-    hash: fn(u64) -> u64,
-) {
+fn check_concurrent_updates_and_scans(store: &impl Store, keys: u64, hash: fn(u64) -> u64) {
     const COUNTERS: u64 = 10;
     (0..COUNTERS).for_each(|key| change(store, hash(key), key, |_| 1));
     let each = keys / THREADS;

@@ -1,5 +1,4 @@
-//! The targets of the fuzzer, over its corpus and over mutations of it: on every change, without a
-//! fuzzer.
+//! Runs the fuzz targets on their corpus and on mutations of it, as normal tests without a fuzzer.
 
 #[path = "../../fuzz/targets.rs"]
 mod targets;
@@ -14,7 +13,7 @@ fn corpus_of(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target)
 }
 
-/// What the corpus has for a target, in the order of the names.
+/// The contents of the corpus files of `target`, sorted by file name.
 fn corpus(target: &str) -> Vec<Vec<u8>> {
     let files = fs::read_dir(corpus_of(target)).unwrap();
     let mut paths: Vec<_> = files.map(|file| file.unwrap().path()).collect();
@@ -22,7 +21,7 @@ fn corpus(target: &str) -> Vec<Vec<u8>> {
     paths.into_iter().map(|path| fs::read(path).unwrap()).collect()
 }
 
-/// What mutations put in: lengths, tags and ends that parsers stumble over.
+/// Byte strings that mutations insert: lengths, tags and terminators that are edge cases for parsers.
 const STUMBLES: &[&[u8]] = &[
     b"\0",
     b"\xff\xff\xff\xff",
@@ -42,7 +41,7 @@ const STUMBLES: &[&[u8]] = &[
 ];
 
 #[test]
-fn nothing_in_the_corpus_makes_a_target_panic_or_hang() {
+fn fuzz_targets_survive_corpus() {
     for (name, target) in targets::TARGETS {
         let corpus = corpus(name);
         assert!(corpus.len() >= 4, "{name} has {} files", corpus.len());
@@ -54,7 +53,7 @@ fn nothing_in_the_corpus_makes_a_target_panic_or_hang() {
 }
 
 #[test]
-fn no_mutation_of_the_corpus_makes_a_target_panic_or_hang() {
+fn fuzz_targets_survive_mutated_corpus() {
     let seed = results::seed();
     let count = results::from_env("LALLY_TEST_CORPUS").unwrap_or(100);
     for (name, target) in targets::TARGETS {

@@ -2,8 +2,9 @@
 
 #[path = "../../examples/custom_hook.rs"]
 mod custom_hook;
+#[expect(dead_code, reason = "its `main` would take over the process")]
 #[path = "../../examples/custom_store.rs"]
-mod custom_store;
+pub mod custom_store;
 #[path = "../../examples/in_memory_cluster.rs"]
 mod in_memory_cluster;
 
@@ -13,8 +14,8 @@ fn a_custom_hook_counts_and_refuses() {
 }
 
 #[test]
-fn a_custom_store_serves_a_node() {
-    custom_store::main().unwrap();
+fn custom_store_keeps_the_contract() {
+    lally::ports::store_contract::check(custom_store::SortedStore::default);
 }
 
 #[test]

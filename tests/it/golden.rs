@@ -1,7 +1,7 @@
-//! Logs of every released format, kept as files in `tests/golden`: this release reads them.
+//! Checks that this release reads logs of every released format, which are kept in `tests/golden`.
 //!
-//! What a log says is written down from the records that went into it, when it is made, so the reader
-//! is not asked to confirm itself.
+//! The expected dump is generated from the original records when the log is created, so the reader is never
+//! checked against its own output.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use lally::adapters::file_aof::{AofOptions, FileAof, FsyncPolicy, check_log};
-use lally::adapters::record_lines;
+use lally::adapters::formats::record_lines;
 use lally::domain::{Entry, Key, KeyedEntry, NodeId, Score, ShareId, Timestamp, Value, Version};
 use lally::ports::{LogError, LogRecord, OpLog, SnapshotEntries, SnapshotSource};
 
@@ -20,7 +20,7 @@ use crate::process::redis_client::{Redis, Reply};
 const NODE: NodeId = NodeId::new(0x1f0c_8e3a_5b7d_9241);
 const TORN_BYTES: u64 = 13;
 
-/// Seconds: 130 years.
+/// A time far in the future: 130 years, in seconds.
 const FAR: u64 = 4_102_444_800;
 
 pub fn golden() -> PathBuf {
@@ -33,7 +33,7 @@ fn formats() -> Vec<PathBuf> {
 }
 
 #[test]
-fn every_released_format_is_read() {
+fn every_released_log_format_is_readable() {
     let formats = formats();
     assert!(!formats.is_empty());
     for format in formats {
@@ -53,7 +53,7 @@ fn every_released_format_is_read() {
 }
 
 #[test]
-fn a_node_starts_on_every_released_format() {
+fn node_starts_on_every_released_log_format() {
     for format in formats() {
         let setup = Setup::new().args(REDIS);
         let data_dir = setup.data_dir();
@@ -99,9 +99,9 @@ fn a_node_starts_on_every_released_format() {
     }
 }
 
-/// By `make golden` into `tests/golden`, else to see that it can be.
+/// `make golden` writes the log into `tests/golden`. Otherwise it goes to a temporary directory as a check.
 #[tokio::test]
-async fn a_golden_log_is_written_and_says_what_was_written() {
+async fn new_golden_log_dumps_records_it_was_written_with() {
     let temp = tempfile::tempdir().unwrap();
     let draft = temp.path().join("draft");
     write(&draft).await;
@@ -131,7 +131,7 @@ async fn write(format: &Path) {
     let compact = async |held: &[KeyedEntry]| {
         log.compact(Box::new(Source(held.to_vec()))).await.unwrap();
     };
-    let (bound, horizon) = (LogRecord::ClockBound(at(20)), LogRecord::Horizon(at(5)));
+    let (bound, gc_watermark) = (LogRecord::ClockBound(at(20)), LogRecord::GcWatermark(at(5)));
     let held = [
         entry("kept", 3, Some("in the snapshot")),
         entry("twice", 4, Some("the earlier one")),
@@ -143,7 +143,7 @@ async fn write(format: &Path) {
     )
     .await
     .unwrap();
-    log.append(&[bound.clone(), horizon.clone()]).await.unwrap();
+    log.append(&[bound.clone(), gc_watermark.clone()]).await.unwrap();
     log.append(&held.clone().map(LogRecord::Write)).await.unwrap();
     compact(&held).await;
     let second = [
@@ -160,33 +160,33 @@ async fn write(format: &Path) {
     log.append(&second).await.unwrap();
     log.close().await.unwrap();
     drop(log);
-    // A segment goes on in the next one when it is long, or when a compaction begins that fails.
+    // A new segment starts when the current one is full, or when a compaction starts, even one that fails.
     let log = FileAof::open(options.clone()).unwrap();
     log.replay(Box::new(drop)).await.unwrap();
     log.compact(Box::new(NoSource)).await.unwrap_err();
     let third = [
         LogRecord::Write(entry("awkward \"\n\u{0}🦀", 10, Some("\u{0}\r\n\t\"\\ é 🦀"))),
         LogRecord::Write(entry("empty", 11, Some(""))),
-        LogRecord::Horizon(at(0)),
-        LogRecord::Horizon(at(6)),
+        LogRecord::GcWatermark(at(0)),
+        LogRecord::GcWatermark(at(6)),
     ];
     log.append(&third).await.unwrap();
     log.close().await.unwrap();
     drop(log);
     let last = options.dir.join("0000000000000003.log");
     let bytes = fs::read(&last).unwrap();
-    // As much of a record as a crash may leave: it begins like the first one.
+    // A torn record, as a crash may leave: the first bytes of the first record.
     let begun = &bytes[53..53 + usize::try_from(TORN_BYTES).unwrap()];
     OpenOptions::new().append(true).open(&last).unwrap().write_all(begun).unwrap();
     let mut lines = Vec::new();
-    let snapshot = [bound, horizon].into_iter().chain(held.map(LogRecord::Write));
+    let snapshot = [bound, gc_watermark].into_iter().chain(held.map(LogRecord::Write));
     for record in snapshot.chain(second).chain(third) {
         record_lines::encode(&record, &mut lines);
     }
     fs::write(format.join("dump.jsonl"), lines).unwrap();
 }
 
-/// Entries of every kind of value, lifetime and part.
+/// Entries of every kind of value, expiry and part.
 pub fn every_kind() -> Vec<KeyedEntry> {
     let member = |name, member: &[u8]| key(name).with_member(member).unwrap();
     let part = |key, value| KeyedEntry::new(key, Entry::live(version(19), value));
@@ -196,10 +196,10 @@ pub fn every_kind() -> Vec<KeyedEntry> {
         value("expires", 12, &Value::new("far away").expiring(at(FAR))),
         value("expired", 13, &Value::new("v").expiring(at(14)).freed()),
         value("extended", 15, &Value::new("still there")),
-        value("extended", 16, &Value::lifetime(Some(at(FAR)))),
+        value("extended", 16, &Value::expiry(Some(at(FAR)))),
         value("persisted", 17, &Value::binary(b"v").expiring(at(14)).lost()),
-        value("persisted", 18, &Value::lifetime(None)),
-        value("counter", 18, &Value::later_lifetime(Some(at(14)), Some(at(FAR)))),
+        value("persisted", 18, &Value::expiry(None)),
+        value("counter", 18, &Value::later_expiry(Some(at(14)), Some(at(FAR)))),
         part(key("counter").with_share(share), Value::sum(-7)),
         part(member("map", b"field"), Value::new("v")),
         part(member("map", b"visits").with_share(share), Value::sum(3)),

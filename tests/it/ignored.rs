@@ -1,9 +1,9 @@
 //! A test that does not run must not count as passed.
 //!
-//! So no test returns early because something is missing. It is marked `#[ignore = "REASON; run by make TARGET"]`, and
-//! fails if it is run without what it needs. These tests check that CI or `make nightly` runs each such target.
+//! So no test returns early because something is missing. It is marked as ignored, and fails if it is run without what
+//! it needs. The reason ends with `run by make test-system` or `run by make verify PARTS=NAME`. Both commands find their
+//! tests by that mark, with the script `tests/ignored`.
 
-use std::collections::BTreeSet;
 use std::fs;
 
 use super::process::documents::{files, root};
@@ -30,51 +30,30 @@ fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
     Some(text.split_once(start)?.1.split_once(end)?.0)
 }
 
-fn words(text: &str) -> BTreeSet<String> {
-    text.split_whitespace().filter(|word| !["\\", "-"].contains(word)).map(str::to_owned).collect()
-}
-
-fn nightly_parts() -> BTreeSet<String> {
-    words(between(&read("Makefile"), "\nPARTS ?=", "\n\n").unwrap())
-}
-
 #[test]
-fn every_ignored_test_is_run_by_ci_or_by_make_nightly() {
-    let (makefile, nightly, lines) = (read("Makefile"), nightly_parts(), lines());
+fn every_ignored_test_is_run_by_ci_or_by_make_verify() {
+    let (verify, lines) = (read("tests/verify"), lines());
     assert!(read(".ci/run").contains("make test-system"));
     for ((place, line), (_, next)) in lines.iter().zip(&lines[1..]) {
         if !line.trim_start().starts_with("#[ignore") {
             continue;
         }
-        let target = between(line, "; run by make ", "\"]");
-        let target = target.unwrap_or_else(|| panic!("{place}: name the make target that runs it"));
-        assert!(
-            target == "test-system" || nightly.contains(target),
-            "{place}: nothing runs {target}"
-        );
-        let recipe = between(&makefile, &format!("\n{target}:"), "\n\n").unwrap();
-        let name = between(next, "fn ", "(");
-        let name = name.unwrap_or_else(|| panic!("{place}: the function must be on the next line"));
-        let is_found_by_script = line.starts_with('#') && place.contains("tests/it/");
-        let is_named =
-            recipe.split_whitespace().any(|word| word.len() > 10 && name.starts_with(word));
-        let is_run = recipe.contains("$(IGNORED)") && is_found_by_script
-            || recipe.contains("--include-ignored") && is_named;
-        assert!(is_run, "{place}: make {target} does not run {name}");
+        let target = between(line, "; run by make ", "\"]").unwrap_or_default();
+        let is_run = match target.strip_prefix("verify PARTS=") {
+            Some(part) => verify.contains(&format!("Part(\"{part}\",")),
+            None => target == "test-system",
+        };
+        assert!(is_run, "{place}: name make test-system, or a part of make verify");
+        let is_top_level = line.starts_with('#') && place.contains("tests/it/");
+        assert!(is_top_level, "{place}: the test must be at the top level of a file in tests/it");
+        let is_function = next.starts_with("fn ") || next.starts_with("async fn ");
+        assert!(is_function, "{place}: the function must be on the next line");
     }
 }
 
 #[test]
 fn no_test_skips_itself() {
     let skips = |line: &str| line.contains("\"SKIPPED:") || line.contains("var_os(\"CI\")");
-    // `reruns.rs` tests the script that lists ignored tests.
-    let found =
-        lines().into_iter().filter(|(place, line)| skips(line) && !place.contains("reruns.rs"));
+    let found = lines().into_iter().filter(|(_, line)| skips(line));
     assert_eq!(found.collect::<Vec<_>>(), [], "use #[ignore]: see CONTRIBUTING.md");
-}
-
-#[test]
-fn the_nightly_workflow_runs_all_parts_of_make_nightly() {
-    let workflow = read(".github/workflows/nightly.yml");
-    assert_eq!(words(between(&workflow, " parts:\n", "runs-on:").unwrap()), nightly_parts());
 }

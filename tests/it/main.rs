@@ -13,6 +13,7 @@
 
 mod contracts;
 mod corpus;
+mod embedding;
 mod examples;
 mod fire;
 mod golden;
@@ -21,8 +22,8 @@ mod in_memory;
 mod model;
 mod network;
 mod process;
-mod reruns;
 mod results;
+mod scripts;
 mod simulation;
 mod small_disk;
 mod syscalls;

@@ -1,5 +1,5 @@
-//! What campaigns share: their sizes come from the environment, their results go to files that
-//! the documentation quotes.
+//! What campaigns share: their sizes come from the environment, and their reports go to the
+//! files that `tests/verify` names.
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
@@ -11,6 +11,11 @@ use std::str::FromStr;
 /// A number or a name from the environment, if it is there and is one.
 pub fn from_env<T: FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
+}
+
+/// Returns `short`, or `long` if `LALLY_TEST_LONG` is set, as by `make verify PARTS=long`.
+pub fn short_or_long<T>(short: T, long: T) -> T {
+    if std::env::var_os("LALLY_TEST_LONG").is_some() { long } else { short }
 }
 
 /// The seed of what a test draws, which `LALLY_TEST_SEED` repeats. It is said.
@@ -46,7 +51,7 @@ pub fn cores() -> usize {
 
 /// How it was built.
 pub const fn build() -> &'static str {
-    if cfg!(debug_assertions) { "debug build" } else { "optimized build" }
+    if cfg!(debug_assertions) { "build with assertions" } else { "optimized build" }
 }
 
 /// The last commit that changed the product, which stays the same when results are committed.

@@ -6,13 +6,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A file system of a given size, until dropped.
+/// A tmpfs of a fixed size. It is unmounted on drop.
 pub struct SmallDisk {
     root: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts one in this directory, which is created.
+    /// Creates the directory `at` and mounts a tmpfs of `bytes` bytes on it.
     pub fn mount(at: &Path, bytes: u64) -> Self {
         fs::create_dir(at).unwrap();
         let options = format!("size={bytes},mode=0700");
@@ -25,14 +25,14 @@ impl SmallDisk {
         Self { root: at.to_owned() }
     }
 
-    /// Takes this much of the space, until [freed](Self::free).
+    /// Occupies `bytes` bytes of the disk, until [freed](Self::free).
     pub fn take(&self, bytes: usize) {
         fs::write(self.ballast(), vec![0; bytes]).unwrap();
     }
 
     /// Takes all the space that is left.
     pub fn take_all(&self) {
-        // Up to the error, that is. A file system in memory keeps what was written before it.
+        // Write until it fails. A tmpfs keeps what was written before the error.
         let whole = vec![0; 1 << 20];
         assert!(fs::write(self.ballast(), whole).is_err(), "the disk is larger than thought");
     }
@@ -42,10 +42,10 @@ impl SmallDisk {
         fs::remove_file(self.ballast()).unwrap();
     }
 
-    /// From now on nothing can be written below this path, whoever has what open.
+    /// Makes the mount point read-only, even while files below it are open.
     pub fn make_read_only(&self) {
         let root = self.root.display().to_string();
-        // A file system in use cannot be made read-only; what is seen of it at a path can.
+        // A file system in use cannot be remounted read-only, but a bind mount of it can.
         for args in [["--bind", &root, &root].as_slice(), &["-o", "remount,bind,ro", &root]] {
             assert!(Command::new("mount").args(args).status().unwrap().success());
         }
@@ -58,7 +58,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: the node of a test that failed may still be on it. And as often as it is mounted there.
+        // Unmount lazily, because the node of a failed test may still use it. Repeat for stacked mounts.
         let unmount = || Command::new("umount").arg("-lq").arg(&self.root).status();
         while unmount().is_ok_and(|status| status.success()) {}
         let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();

@@ -9,7 +9,7 @@ import { CopyButton, Value } from "./value";
 
 export async function readCell(key: Bytes, member?: Bytes): Promise<Answer> {
   const cell = await call<Answer>("POST", "/get", { key, member });
-  // The home node has listed it, but this node may get it a moment later.
+  // The primary has listed it, but this node may get it a moment later.
   return cell.value === null ? call("POST", "/get", { key, member, quorum: "all" }) : cell;
 }
 

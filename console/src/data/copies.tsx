@@ -4,7 +4,7 @@ import { number, shown } from "../bytes";
 import { Failure, Time, useTask } from "../parts";
 import { Table } from "../table";
 
-/** What each member holds of the key. */
+/** What each node holds of the key. */
 export function Copies({ name, canWrite, timestamp }: { name: Bytes; canWrite: boolean; timestamp: string | null }) {
   const [copies, setCopies] = useState<Copy[] | null>(null);
   const { busy, failure, run } = useTask();
@@ -23,9 +23,9 @@ export function Copies({ name, canWrite, timestamp }: { name: Bytes; canWrite: b
       <h3>Where is it?</h3>
       <Failure message={failure} />
       {copies && (
-        <Table name="Copies" columns={["Member", "Copy", "Written", "Expires", "Value"]}>
+        <Table name="Copies" columns={["Node", "Copy", "Written", "Expires", "Value"]}>
           {copies.map((copy) => (
-            <tr key={copy.member} class={copy.state === "newest" ? "" : "behind"}>
+            <tr key={copy.node} class={copy.state === "newest" ? "" : "behind"}>
               <th scope="row">{copy.http_addr}</th>
               <td>{{ newest: "up to date", behind: "behind", unknown: "unknown" }[copy.state]}</td>
               <td>{copy.timestamp ? <Time at={copy.timestamp} /> : "–"}</td>

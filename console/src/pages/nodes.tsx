@@ -1,8 +1,8 @@
 import { useState } from "preact/hooks";
-import { type OtherMember, type Setting, call, hasToken, send } from "../api";
+import { type Peer, type Setting, call, hasToken, send } from "../api";
 import { duration, number, size } from "../bytes";
 import { nameOf, trouble } from "../health";
-import { Dialog, Failure, HomeNode, MemberRole, State, useLoad, useTask } from "../parts";
+import { Dialog, Failure, Primary, NodeRole, State, useLoad, useTask } from "../parts";
 import type { Route } from "../route";
 import { type Status, sampleNow, useStatus } from "../status";
 import { Table } from "../table";
@@ -11,61 +11,61 @@ import { StopCheck } from "./overview";
 const COMPACT_TIMEOUT_MS = 3_600_000;
 const LEVELS = ["off", "error", "warn", "info", "debug", "trace"];
 
-/** A page for each member. This node can tell everything of itself, and what it sees of the others. */
+/** A page for each node. This one can tell everything of itself, and what it sees of the others. */
 export function Nodes({ route }: { route: Route }) {
   const status = useStatus();
   const { cluster } = status;
   if (!cluster) return <p>{status.problem ?? "Asking the node …"}</p>;
-  const member = cluster.members.find((member) => member.id === route.path[1]);
-  const shownId = member?.id ?? cluster.node.id;
+  const peer = cluster.members.find((peer) => peer.id === route.path[1]);
+  const shownId = peer?.id ?? cluster.node.id;
   return (
     <>
       <h1>Nodes</h1>
-      <HomeNode cluster={cluster} />
-      <nav class="tabs" aria-label="Members">
+      <Primary cluster={cluster} />
+      <nav class="tabs" aria-label="Nodes">
         {[cluster.node, ...cluster.members].map((node) => (
           <a key={node.id} href={`#/nodes/${node.id}`} aria-current={node.id === shownId ? "page" : undefined}>
             {node.http_addr}
           </a>
         ))}
       </nav>
-      {member ? <Other key={member.id} member={member} status={status} /> : <ThisNode status={status} />}
+      {peer ? <Other key={peer.id} peer={peer} status={status} /> : <ThisNode status={status} />}
     </>
   );
 }
 
-function Other({ member, status }: { member: OtherMember; status: Status }) {
+function Other({ peer, status }: { peer: Peer; status: Status }) {
   const [isForgetting, setIsForgetting] = useState(false);
-  const what = trouble(member);
-  const canForget = status.access?.role === "admin" && ["down", "left"].includes(member.state);
+  const what = trouble(peer);
+  const canForget = status.access?.role === "admin" && ["down", "left"].includes(peer.state);
   return (
     <>
-      <h2>{nameOf(member)}</h2>
+      <h2>{nameOf(peer)}</h2>
       <dl class="facts">
-        <dt>State</dt><dd><State member={member} /> {what && <>This member {what}.</>}</dd>
-        {member.state !== "left" && <><dt>Role</dt><dd><MemberRole member={member} /></dd></>}
-        <dt>Id</dt><dd><code>{member.id}</code></dd>
-        <dt>Redis address</dt><dd>{member.redis_addr ?? "none"}</dd>
-        <dt>Address for nodes</dt><dd>{member.grpc_addr}</dd>
-        <dt>Version</dt><dd>{member.version ?? "unknown"}</dd>
-        <dt>Keys</dt><dd>{member.keys === null ? "unknown" : number(member.keys)}</dd>
-        <dt>Missed writes</dt><dd>{number(member.hints)}, kept for it by {nameOf(status.cluster!.node)}</dd>
-        <dt>Last heard</dt><dd>{member.last_heard_ms === null ? "not since this node started" : `${duration(member.last_heard_ms)} ago`}</dd>
+        <dt>State</dt><dd><State node={peer} /> {what && <>This node {what}.</>}</dd>
+        {peer.state !== "left" && <><dt>Role</dt><dd><NodeRole node={peer} /></dd></>}
+        <dt>Id</dt><dd><code>{peer.id}</code></dd>
+        <dt>Redis address</dt><dd>{peer.redis_addr ?? "none"}</dd>
+        <dt>Address for nodes</dt><dd>{peer.grpc_addr}</dd>
+        <dt>Version</dt><dd>{peer.version ?? "unknown"}</dd>
+        <dt>Keys</dt><dd>{peer.keys === null ? "unknown" : number(peer.keys)}</dd>
+        <dt>Missed writes</dt><dd>{number(peer.hints)}, kept for it by {nameOf(status.cluster!.node)}</dd>
+        <dt>Last heard</dt><dd>{peer.last_heard_ms === null ? "not since this node started" : `${duration(peer.last_heard_ms)} ago`}</dd>
       </dl>
-      {member.state !== "down" && member.state !== "left" && (
-        /^(\[[0-9a-f:.]+\]|[\w.-]+):\d+$/i.test(member.http_addr) && <p>
-          Its settings, log and disk are in its own console: <a href={`${location.protocol}//${member.http_addr}/console`}>open {member.http_addr}</a>
+      {peer.state !== "down" && peer.state !== "left" && (
+        /^(\[[0-9a-f:.]+\]|[\w.-]+):\d+$/i.test(peer.http_addr) && <p>
+          Its settings, log and disk are in its own console: <a href={`${location.protocol}//${peer.http_addr}/console`}>open {peer.http_addr}</a>
         </p>
       )}
-      {canForget && <button class="danger" onClick={() => setIsForgetting(true)}>Forget this member</button>}
+      {canForget && <button class="danger" onClick={() => setIsForgetting(true)}>Forget this node</button>}
       {isForgetting && (
         <Dialog
-          title={`Forget ${nameOf(member)}?`}
+          title={`Forget ${nameOf(peer)}?`}
           action="Forget"
           danger
           onClose={() => setIsForgetting(false)}
           onConfirm={async () => {
-            await call("POST", "/cluster/forget", { id: member.id });
+            await call("POST", "/cluster/forget", { id: peer.id });
             await sampleNow();
           }}
         >
@@ -90,8 +90,8 @@ function ThisNode({ status }: { status: Status }) {
     <>
       <h2>{status.cluster!.node.http_addr} <span class="muted">this node</span></h2>
       <dl class="facts">
-        <dt>State</dt><dd><State member={status.cluster!.node} /> {status.notReady}</dd>
-        <dt>Role</dt><dd><MemberRole member={status.cluster!.node} /></dd>
+        <dt>State</dt><dd><State node={status.cluster!.node} /> {status.notReady}</dd>
+        <dt>Role</dt><dd><NodeRole node={status.cluster!.node} /></dd>
         <dt>Id</dt><dd><code>{status.cluster!.node.id}</code></dd>
         <dt>Redis address</dt><dd>{status.cluster!.node.redis_addr ?? "none"}</dd>
         <dt>Address for nodes</dt><dd>{status.cluster!.node.grpc_addr}</dd>

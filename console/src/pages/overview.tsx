@@ -1,10 +1,10 @@
 import { useState } from "preact/hooks";
-import { type Member, type OtherMember, type Point, type SlowRequest, call } from "../api";
+import { type ClusterNode, type Peer, type Point, type SlowRequest, call } from "../api";
 import { counted, duration, milliseconds, number, perSecond, percent, size } from "../bytes";
 import { Chart, type Line } from "../chart";
 import { health, missingCopies, trouble } from "../health";
 import { memory } from "../metrics";
-import { Banner, Boundary, Failure, HomeNode, MemberRole, State, Switch } from "../parts";
+import { Banner, Boundary, Failure, Primary, NodeRole, State, Switch } from "../parts";
 import { useQuery } from "../query";
 import { type Status, useStatus } from "../status";
 import { Table } from "../table";
@@ -28,7 +28,7 @@ export function Overview() {
             : health(cluster, status.notReady, memory(metrics), isDiskFull, missing)
         }
       />
-      <Members status={status} />
+      <Nodes status={status} />
       <Boundary><Charts /></Boundary>
       <StopCheck status={status} />
       <Boundary><SlowRequests /></Boundary>
@@ -80,49 +80,49 @@ function Charts() {
   );
 }
 
-function Members({ status }: { status: Status }) {
+function Nodes({ status }: { status: Status }) {
   const cluster = status.cluster!;
   const missing = <span class="muted">–</span>;
-  const row = (member: Member | OtherMember) => {
-    const other = "hints" in member ? member : null;
+  const row = (node: ClusterNode | Peer) => {
+    const other = "hints" in node ? node : null;
     const data = other ? (other.in_sync ? "up to date" : behind(other)) : status.notReady ? "not ready" : "up to date";
     const offset = other?.clock_offset_ms ?? null;
     return (
-      <tr key={member.id} class={other && trouble(other) ? "behind" : ""}>
-        <th scope="row"><a href={`#/nodes/${member.id}`}>{member.http_addr}</a> {!other && <span class="muted">this node</span>}</th>
-        <td><State member={member} /></td>
-        <td>{member.state === "left" ? missing : <MemberRole member={member} />}</td>
-        <td>{member.redis_addr ?? missing}</td>
-        <td>{member.state === "left" ? missing : data}</td>
-        <td class="number">{member.keys === null ? missing : number(member.keys)}</td>
-        <td class="number">{member.memory_bytes === null ? missing : size(member.memory_bytes)}</td>
+      <tr key={node.id} class={other && trouble(other) ? "behind" : ""}>
+        <th scope="row"><a href={`#/nodes/${node.id}`}>{node.http_addr}</a> {!other && <span class="muted">this node</span>}</th>
+        <td><State node={node} /></td>
+        <td>{node.state === "left" ? missing : <NodeRole node={node} />}</td>
+        <td>{node.redis_addr ?? missing}</td>
+        <td>{node.state === "left" ? missing : data}</td>
+        <td class="number">{node.keys === null ? missing : number(node.keys)}</td>
+        <td class="number">{node.memory_bytes === null ? missing : size(node.memory_bytes)}</td>
         <td class="number">{offset === null ? missing : `${offset > 0 ? "+" : ""}${offset} ms`}</td>
-        <td>{member.version ?? missing}</td>
+        <td>{node.version ?? missing}</td>
       </tr>
     );
   };
   return (
     <section>
-      <h2>Members</h2>
-      <HomeNode cluster={cluster} />
-      <Table name="Members" columns={["Member", "State", "Role", "Redis address", "Data", "#Keys", "#Memory", "#Clock", "Version"]}>
+      <h2>Nodes</h2>
+      <Primary cluster={cluster} />
+      <Table name="Nodes" columns={["Node", "State", "Role", "Redis address", "Data", "#Keys", "#Memory", "#Clock", "Version"]}>
         {[{ ...cluster.node, keys: cluster.keys }, ...cluster.members].map(row)}
       </Table>
     </section>
   );
 }
 
-/** How much a member lacks, as far as this node knows. */
-function behind(member: OtherMember): string {
-  const by = member.hints > 0 ? ` by ${counted(member.hints, "write")}` : "";
-  return `behind${by}${member.lag_ms ? `, for ${duration(member.lag_ms)}` : ""}`;
+/** How much a peer lacks, as far as this node knows. */
+function behind(node: Peer): string {
+  const by = node.hints > 0 ? ` by ${counted(node.hints, "write")}` : "";
+  return `behind${by}${node.lag_ms ? `, for ${duration(node.lag_ms)}` : ""}`;
 }
 
 export function StopCheck({ status }: { status: Status }) {
   const { stopRisks, problem, cluster } = status;
   if (problem) return null;
   const named = (reason: string) =>
-    reason.replace(/[0-9a-f]{16}/g, (id) => cluster?.members.find((member) => member.id === id)?.http_addr ?? id);
+    reason.replace(/[0-9a-f]{16}/g, (id) => cluster?.members.find((node) => node.id === id)?.http_addr ?? id);
   return (
     <section>
       <h2>Can this node be stopped now?</h2>

@@ -9,10 +9,10 @@ const PARTITIONS = 4_096;
 const TIMEOUT_MS = 15_000;
 
 /** How partitions are drawn: the top and the height of a bar. So the kinds differ not only in colour. */
-const BARS = { home: [0, 10], copy: [5, 5], arriving: [0, 3] } as const;
+const BARS = { primary: [0, 10], copy: [5, 5], arriving: [0, 3] } as const;
 type Kind = keyof typeof BARS;
 
-const LEGEND: [Kind, string][] = [["home", "home node"], ["copy", "other copy"], ["arriving", "moving here"]];
+const LEGEND: [Kind, string][] = [["primary", "primary"], ["copy", "other copy"], ["arriving", "moving here"]];
 
 /** Asks again with each sample of the status, unless a request is still pending. */
 function useLayout() {
@@ -81,8 +81,8 @@ function Partitioned({ layout }: { layout: Layout }) {
 function Row({ node, layout }: { node: LayoutNode; layout: Layout }) {
   const owned = layout.shards.filter((shard) => shard.owners.includes(node.id));
   const parts = {
-    home: owned.filter((shard) => shard.home === node.id),
-    copy: owned.filter((shard) => shard.home !== node.id),
+    primary: owned.filter((shard) => shard.primary === node.id),
+    copy: owned.filter((shard) => shard.primary !== node.id),
     arriving: layout.moves.filter((move) => move.to.includes(node.id) && !move.from.includes(node.id)),
   };
   const described = LEGEND.map(([kind, name]) => `${name}: ${number(parts[kind].reduce((sum, part) => sum + part.partitions, 0))}`);

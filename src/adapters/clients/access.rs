@@ -3,35 +3,36 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::domain::{Access, Key, Role};
-use crate::ports::Authenticator;
+use lally_domain::{Access, Key, Role};
+use lally_ports::Authenticator;
 
-use super::errors::{ApiError, Code};
+use crate::errors::{ApiError, Code};
 
-/// No valid token is longer. This limits how much is hashed.
+/// The maximum length of a token. This limits how much is hashed.
 pub(crate) const MAX_TOKEN_BYTES: usize = 512;
 
 /// Checks tokens, if this node has any.
 #[derive(Clone, Default)]
-pub(crate) struct AccessControl(Option<Arc<dyn Authenticator>>);
+pub struct AccessControl(Option<Arc<dyn Authenticator>>);
 
 impl AccessControl {
-    pub(crate) fn of(authenticator: Arc<dyn Authenticator>) -> Self {
+    /// Requires a token that `authenticator` knows.
+    pub fn of(authenticator: Arc<dyn Authenticator>) -> Self {
         Self(Some(authenticator))
     }
 
     /// Whether there are no tokens, so that every client may do everything.
-    pub(crate) const fn is_open(&self) -> bool {
+    pub const fn is_open(&self) -> bool {
         self.0.is_none()
     }
 
-    /// A client that has shown no token. `None` if it needs one.
-    pub(crate) fn without_token(&self) -> Option<AuthorizedClient> {
+    /// Returns the permissions of a client without a token, or `None` if a token is required.
+    pub fn without_token(&self) -> Option<AuthorizedClient> {
         self.is_open().then_some(AuthorizedClient::ANYBODY)
     }
 
-    /// Finds out what this token allows.
-    pub(crate) fn identify(&self, token: &[u8]) -> Result<AuthorizedClient, ApiError> {
+    /// Authenticates a token, and returns its client with its permissions.
+    pub fn identify(&self, token: &[u8]) -> Result<AuthorizedClient, ApiError> {
         let Some(authenticator) = &self.0 else { return Ok(AuthorizedClient::ANYBODY) };
         if token.len() > MAX_TOKEN_BYTES {
             return Err(ApiError::new(Code::Unauthorized, "the token is too long"));
@@ -50,19 +51,19 @@ impl fmt::Debug for AccessControl {
 
 /// A client, and what it may do.
 #[derive(Debug, Clone)]
-pub(crate) struct AuthorizedClient(Option<Arc<Access>>);
+pub struct AuthorizedClient(Option<Arc<Access>>);
 
 impl AuthorizedClient {
     /// A client of a node without tokens, or of a call that needs none.
-    pub(crate) const ANYBODY: Self = Self(None);
+    pub const ANYBODY: Self = Self(None);
 
     /// What the client may do.
-    pub(crate) fn access(&self) -> Access {
+    pub fn access(&self) -> Access {
         self.0.as_deref().cloned().unwrap_or(Access::EVERYTHING)
     }
 
-    /// Refuses calls for a higher role than the client has.
-    pub(crate) fn check_role(&self, needed: Role) -> Result<(), ApiError> {
+    /// Fails if the client's role is lower than `needed`.
+    pub fn check_role(&self, needed: Role) -> Result<(), ApiError> {
         match &self.0 {
             Some(access) if !access.has(needed) => {
                 let role = needed.as_str();
@@ -74,12 +75,12 @@ impl AuthorizedClient {
     }
 
     /// Refuses keys that the client's token does not cover.
-    pub(crate) fn check_key(&self, key: &Key) -> Result<(), ApiError> {
+    pub fn check_key(&self, key: &Key) -> Result<(), ApiError> {
         self.check_prefix(key.as_bytes())
     }
 
-    /// Refuses a prefix if the client's token does not cover all keys with it.
-    pub(crate) fn check_prefix(&self, prefix: &[u8]) -> Result<(), ApiError> {
+    /// Fails unless the client's token covers all keys with this prefix.
+    pub fn check_prefix(&self, prefix: &[u8]) -> Result<(), ApiError> {
         match &self.0 {
             Some(access) if !access.covers(prefix) => {
                 let message = "the token does not cover this key prefix";
@@ -93,10 +94,10 @@ impl AuthorizedClient {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ports::MockAuthenticator;
+    use lally_ports::MockAuthenticator;
 
     #[test]
-    fn a_key_out_of_reach_is_refused() {
+    fn key_outside_token_prefixes_is_rejected() {
         let access = Access::to_prefixes(Role::Read, vec!["a".into()]).unwrap();
         let client = AuthorizedClient(Some(Arc::new(access)));
         assert!(client.check_key(&Key::new("a1").unwrap()).is_ok());
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_for_a_higher_role_is_refused() {
+    fn call_needing_higher_role_is_rejected() {
         for given in Role::ALL {
             let client = AuthorizedClient(Some(Arc::new(Access::to_all_keys(given))));
             for needed in Role::ALL {

@@ -2,22 +2,23 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::errors::{ApiError, Code};
+use crate::errors::{ApiError, Code};
 
 /// A limited number of slots for requests.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RequestSlots<'a> {
+pub struct RequestSlots<'a> {
     taken: &'a AtomicUsize,
     max: usize,
 }
 
 impl<'a> RequestSlots<'a> {
-    pub(crate) const fn new(taken: &'a AtomicUsize, max: usize) -> Self {
+    /// Allows `max` slots. `taken` counts those in use.
+    pub const fn new(taken: &'a AtomicUsize, max: usize) -> Self {
         Self { taken, max }
     }
 
     /// Takes a slot, if one is free.
-    pub(crate) fn take(self) -> Result<RequestSlot<'a>, ApiError> {
+    pub fn take(self) -> Result<RequestSlot<'a>, ApiError> {
         // Counts before comparing, so that concurrent requests cannot exceed the limit.
         let place = RequestSlot(self.taken);
         let before = self.taken.fetch_add(1, Ordering::Relaxed);
@@ -25,14 +26,14 @@ impl<'a> RequestSlots<'a> {
     }
 
     /// Fails if no slot is free.
-    pub(crate) fn check(self) -> Result<(), ApiError> {
+    pub fn check(self) -> Result<(), ApiError> {
         if self.taken.load(Ordering::Relaxed) < self.max { Ok(()) } else { Err(overloaded()) }
     }
 }
 
 /// A slot. It is released when dropped, also if the client disconnects.
 #[derive(Debug)]
-pub(crate) struct RequestSlot<'a>(&'a AtomicUsize);
+pub struct RequestSlot<'a>(&'a AtomicUsize);
 
 impl Drop for RequestSlot<'_> {
     fn drop(&mut self) {
@@ -40,36 +41,33 @@ impl Drop for RequestSlot<'_> {
     }
 }
 
-/// A limited amount of memory for bodies.
+/// A memory budget for request bodies.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct BodyMemory<'a> {
+pub struct BodyMemory<'a> {
     taken: &'a AtomicUsize,
     max: usize,
 }
 
 impl<'a> BodyMemory<'a> {
-    pub(crate) const fn new(taken: &'a AtomicUsize, max: usize) -> Self {
+    /// Allows `max` bytes. `taken` counts those that are reserved.
+    pub const fn new(taken: &'a AtomicUsize, max: usize) -> Self {
         Self { taken, max }
     }
 
     /// Reserves memory for a body of this length, if there is enough.
-    pub(crate) fn take(self, bytes: usize) -> Result<ReservedMemory<'a>, ApiError> {
+    pub fn take(self, bytes: usize) -> Result<ReservedMemory<'a>, ApiError> {
         let held = ReservedMemory { taken: self.taken, bytes };
         let before = self.taken.fetch_add(bytes, Ordering::Relaxed);
         if before + bytes <= self.max { Ok(held) } else { Err(overloaded()) }
     }
 
     /// An empty reservation, which can be [resized](Self::resize).
-    pub(crate) const fn take_nothing(self) -> ReservedMemory<'a> {
+    pub const fn empty_reservation(self) -> ReservedMemory<'a> {
         ReservedMemory { taken: self.taken, bytes: 0 }
     }
 
-    /// Changes a reservation to this length. If there is not enough memory, it stays as it was.
-    pub(crate) fn resize(
-        self,
-        held: &mut ReservedMemory<'a>,
-        bytes: usize,
-    ) -> Result<(), ApiError> {
+    /// Resizes a reservation to `bytes`. If there is not enough memory, it is unchanged.
+    pub fn resize(self, held: &mut ReservedMemory<'a>, bytes: usize) -> Result<(), ApiError> {
         if bytes > held.bytes {
             held.bytes += std::mem::take(&mut self.take(bytes - held.bytes)?.bytes);
         } else if bytes < held.bytes {
@@ -82,7 +80,7 @@ impl<'a> BodyMemory<'a> {
 
 /// Reserved memory. It is released when dropped.
 #[derive(Debug)]
-pub(crate) struct ReservedMemory<'a> {
+pub struct ReservedMemory<'a> {
     taken: &'a AtomicUsize,
     bytes: usize,
 }
@@ -103,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_are_as_many_places_as_were_set_up_and_each_is_given_back() {
+    fn request_slots_are_limited_and_released_on_drop() {
         let taken = AtomicUsize::new(0);
         let places = RequestSlots::new(&taken, 2);
         let (one, two) = (places.take().unwrap(), places.take().unwrap());
@@ -116,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_as_much_room_as_was_set_up_and_what_is_refused_takes_none() {
+    fn body_memory_is_limited_and_rejections_reserve_nothing() {
         let taken = AtomicUsize::new(0);
         let room = BodyMemory::new(&taken, 10);
         let held = room.take(6).unwrap();

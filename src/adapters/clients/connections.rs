@@ -10,19 +10,19 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// The client connections of a server.
 #[derive(Debug, Default)]
-pub(crate) struct Connections {
-    /// One token per open connection. Closed when the server has been told to stop.
-    pub(crate) open: TaskTracker,
+pub struct Connections {
+    /// One token per open connection. Closed when the server begins to stop.
+    pub open: TaskTracker,
     /// Connections that were closed because there were too many.
-    pub(crate) refused: AtomicU64,
+    pub refused: AtomicU64,
     /// Connections that could not be accepted, for example because there were no file descriptors.
-    pub(crate) failures: AtomicU64,
+    pub failures: AtomicU64,
 }
 
 impl Connections {
     /// Counts a connection until the token is dropped. Fails if there are more than `max`. A client that reads nothing
     /// for `write_timeout` is disconnected.
-    pub(crate) fn accept(
+    pub fn accept(
         &self,
         stream: &TcpStream,
         max: usize,
@@ -31,12 +31,13 @@ impl Connections {
         let counted = self.count(max)?;
         // A response is a single write, so there is nothing to wait for.
         stream.set_nodelay(true)?;
-        give_up_after(write_timeout, stream)?;
+        set_tcp_write_timeout(write_timeout, stream)?;
         Ok(counted)
     }
 
-    /// The same without the options of TCP.
-    pub(crate) fn count(&self, max: usize) -> io::Result<TaskTrackerToken> {
+    /// Counts a connection until the token is dropped, without setting TCP options.
+    /// Fails if there are more than `max`.
+    pub fn count(&self, max: usize) -> io::Result<TaskTrackerToken> {
         let counted = self.open.token();
         if self.open.len() > max {
             self.refused.fetch_add(1, Ordering::Relaxed);
@@ -45,9 +46,9 @@ impl Connections {
         Ok(counted)
     }
 
-    /// Counts and logs an error of the listener. Without file descriptors, there are twenty per second, so only every
-    /// doubling of the count is logged.
-    pub(crate) fn report_failure(&self, error: &io::Error) {
+    /// Counts and logs an accept error. When file descriptors run out there are twenty per second, so an error is
+    /// only logged each time the count doubles.
+    pub fn report_failure(&self, error: &io::Error) {
         let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
         if failures.is_power_of_two() {
             tracing::warn!(%error, failures, "cannot accept client connections");
@@ -58,14 +59,14 @@ impl Connections {
 /// Makes the kernel close a connection if its client has read nothing for this time (`TCP_USER_TIMEOUT`, RFC 5482).
 /// Only the kernel can tell, because data waits in its buffers, or in those of TLS, long before the client reads it.
 #[cfg(target_os = "linux")]
-fn give_up_after(timeout: Duration, stream: &TcpStream) -> io::Result<()> {
+fn set_tcp_write_timeout(timeout: Duration, stream: &TcpStream) -> io::Result<()> {
     let ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
     Ok(rustix::net::sockopt::set_tcp_user_timeout(stream, ms)?)
 }
 
-/// Other systems have no common option for this.
+/// Does nothing: other systems have no common equivalent of `TCP_USER_TIMEOUT`.
 #[cfg(not(target_os = "linux"))]
 #[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
-fn give_up_after(_: Duration, _: &TcpStream) -> io::Result<()> {
+fn set_tcp_write_timeout(_: Duration, _: &TcpStream) -> io::Result<()> {
     Ok(())
 }

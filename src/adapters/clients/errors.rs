@@ -2,36 +2,57 @@
 
 use std::borrow::Cow;
 
-use crate::domain::CannotForget;
-use crate::ports::{ClientError, FailoverError, ForgetError, LayoutError, Refusal};
+use lally_domain::CannotForget;
+use lally_ports::{ClientError, FailoverError, ForgetError, LayoutError, Refusal};
 
 /// The `code` of an error response. The counters in `metrics` have the same order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Code {
+pub enum Code {
+    /// The request is malformed.
     BadRequest,
+    /// A hook rejected the operation.
     Vetoed,
+    /// The path, key or node does not exist.
     NotFound,
+    /// The path does not support this HTTP method.
     MethodNotAllowed,
+    /// The body did not arrive in time.
     RequestTimeout,
+    /// The state of the cluster does not allow this change.
     Conflict,
+    /// A key, value, body or reply exceeds its size limit.
     TooLarge,
+    /// The body has an unsupported media type or encoding.
     UnsupportedMediaType,
+    /// The node or the cluster cannot serve this request yet.
     NotReady,
+    /// A limit on concurrent requests or their memory is reached.
     Overloaded,
+    /// The node is stopping.
     ShuttingDown,
+    /// The log cannot keep up with the writes.
     DurabilityLag,
+    /// The disk of the log is full.
     DiskFull,
+    /// The data has reached `max_memory`.
     MemoryFull,
+    /// The log has failed with an I/O error.
     LogFailed,
+    /// The token is missing or invalid.
     Unauthorized,
+    /// The client is not allowed to do this.
     Forbidden,
+    /// The key holds another data type.
     WrongType,
+    /// The value is not an integer, or the result is out of range.
     NotANumber,
+    /// The condition of a conditional write is not met.
     ConditionFailed,
 }
 
 impl Code {
-    pub(crate) const ALL: [Self; 20] = [
+    /// All codes, in the order of their declaration.
+    pub const ALL: [Self; 20] = [
         Self::BadRequest,
         Self::Vetoed,
         Self::NotFound,
@@ -54,7 +75,8 @@ impl Code {
         Self::ConditionFailed,
     ];
 
-    pub(crate) const fn as_str(self) -> &'static str {
+    /// The code as clients see it, such as `bad_request`.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::BadRequest => "bad_request",
             Self::Vetoed => "vetoed",
@@ -82,17 +104,21 @@ impl Code {
 
 /// Why a request was refused. Nothing was done.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ApiError {
-    pub(crate) code: Code,
-    pub(crate) message: Cow<'static, str>,
+pub struct ApiError {
+    /// The kind of error, for programs.
+    pub code: Code,
+    /// What is wrong, for people.
+    pub message: Cow<'static, str>,
 }
 
 impl ApiError {
-    pub(crate) fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
+    /// Creates an error with this code and message.
+    pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
         Self { code, message: message.into() }
     }
 
-    pub(crate) fn bad_request(message: impl Into<Cow<'static, str>>) -> Self {
+    /// Creates an error for a malformed request.
+    pub fn bad_request(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Code::BadRequest, message)
     }
 }
@@ -101,7 +127,7 @@ impl From<ClientError> for ApiError {
     fn from(error: ClientError) -> Self {
         let code = match &error {
             ClientError::NotReady(_)
-            | ClientError::NoHomeNode
+            | ClientError::NoPrimary
             | ClientError::NoOwner
             | ClientError::SpansShards => Code::NotReady,
             ClientError::Overloaded(_) => Code::Overloaded,
@@ -129,7 +155,7 @@ impl From<FailoverError> for ApiError {
         match error {
             FailoverError::Unavailable(error) => error.into(),
             FailoverError::Unknown(_) => Self::new(Code::NotFound, error.to_string()),
-            FailoverError::NoHeir => Self::new(Code::Conflict, error.to_string()),
+            FailoverError::NoSuccessor => Self::new(Code::Conflict, error.to_string()),
         }
     }
 }
@@ -163,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_of_codes_is_complete_and_in_the_order_of_the_enum() {
+    fn code_list_is_complete_and_in_enum_order() {
         for (index, code) in Code::ALL.into_iter().enumerate() {
             assert_eq!(code as usize, index);
         }
@@ -171,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_of_the_port_has_its_code() {
+    fn client_errors_map_to_expected_codes() {
         let cases = [
             (ClientError::NotReady("joining".into()), "not_ready"),
             (ClientError::Overloaded("the log is slow"), "overloaded"),

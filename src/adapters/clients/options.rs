@@ -1,4 +1,4 @@
-//! The limits for clients: every size and every wait has one.
+//! The limits for clients. Every size has a limit, and every wait has a timeout.
 //!
 //! Some can be changed while the server runs ([`LiveOptions`]). They are read for each request, at the cost of a load
 //! from memory.
@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use super::connections::Connections;
-use super::errors::{ApiError, Code};
-use super::metrics::Metrics;
-use super::redis_gateway::RedisGateway;
-use super::reply_budget::ReplyBudget;
-use super::shutdown::Shutdown;
+use crate::connections::Connections;
+use crate::errors::{ApiError, Code};
+use crate::redis_gateway::RedisGateway;
+use crate::reply_budget::ReplyBudget;
+use crate::shutdown::Shutdown;
+use crate::stats::metrics::Metrics;
 
 /// Limits for clients, whatever their protocol. Those for bodies, headers and the console concern HTTP only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct ClientOptions {
     /// How many requests are processed at a time. Further ones get 503 before their bodies are read. If this is too
     /// low, the node refuses bursts that it could handle. If it is too high, requests queue up during an overload.
     pub max_in_flight: usize,
-    /// Maximum size of all bodies that did not arrive together with their headers, until their requests are answered.
+    /// Maximum size of all bodies that did not arrive together with their headers, until their responses are ready.
     /// A request that would exceed it gets 503. It must be at least `max_body_bytes`, or the longest bodies are never
     /// accepted.
     pub max_pending_bytes: usize,
@@ -92,7 +92,7 @@ pub struct LiveOptions(Arc<Live>);
 struct Live {
     /// The options at the start. Those without a field below never change.
     initial: ClientOptions,
-    /// What all servers with these options count together.
+    /// The metrics that all servers with these options share.
     metrics: OnceLock<Arc<Metrics>>,
     redis_gateway: OnceLock<Weak<dyn RedisGateway>>,
     max_body_bytes: AtomicUsize,
@@ -136,7 +136,7 @@ impl LiveOptions {
     }
 
     /// The counters that all servers with these options share. Their open connections are those of `shutdown`.
-    pub(crate) fn metrics(&self, shutdown: &Shutdown) -> Arc<Metrics> {
+    pub fn metrics(&self, shutdown: &Shutdown) -> Arc<Metrics> {
         let begin = || {
             let open = shutdown.connections.clone();
             let connections = Connections { open, ..Connections::default() };
@@ -149,43 +149,50 @@ impl LiveOptions {
         Arc::clone(self.0.metrics.get_or_init(begin))
     }
 
-    /// Only the first call has an effect.
-    pub(crate) fn set_redis_gateway(&self, gateway: Weak<dyn RedisGateway>) {
+    /// Registers the Redis server that executes commands for HTTP clients. Only the first call has an effect.
+    pub fn set_redis_gateway(&self, gateway: Weak<dyn RedisGateway>) {
         self.0.redis_gateway.get_or_init(|| gateway);
     }
 
     /// The Redis server that runs with these options.
-    pub(crate) fn redis_gateway(&self) -> Result<Arc<dyn RedisGateway>, ApiError> {
+    pub fn redis_gateway(&self) -> Result<Arc<dyn RedisGateway>, ApiError> {
         let message = "the node is starting or stopping, or is embedded without a Redis server";
         let gateway = self.0.redis_gateway.get().and_then(Weak::upgrade);
         gateway.ok_or_else(|| ApiError::new(Code::NotReady, message))
     }
 
-    pub(crate) fn initial(&self) -> &ClientOptions {
+    /// The options that the server started with.
+    pub fn initial(&self) -> &ClientOptions {
         &self.0.initial
     }
 
-    pub(crate) fn max_body_bytes(&self) -> usize {
+    /// The current value of [`ClientOptions::max_body_bytes`].
+    pub fn max_body_bytes(&self) -> usize {
         self.0.max_body_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn max_in_flight(&self) -> usize {
+    /// The current value of [`ClientOptions::max_in_flight`].
+    pub fn max_in_flight(&self) -> usize {
         self.0.max_in_flight.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn max_pending_bytes(&self) -> usize {
+    /// The current value of [`ClientOptions::max_pending_bytes`].
+    pub fn max_pending_bytes(&self) -> usize {
         self.0.max_pending_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn reply_budget(&self) -> &ReplyBudget {
+    /// The memory for replies that wait to be sent.
+    pub fn reply_budget(&self) -> &ReplyBudget {
         &self.0.reply_budget
     }
 
-    pub(crate) fn max_connections(&self) -> usize {
+    /// The current value of [`ClientOptions::max_connections`].
+    pub fn max_connections(&self) -> usize {
         self.0.max_connections.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn body_read_timeout(&self) -> Duration {
+    /// The current value of [`ClientOptions::body_read_timeout`].
+    pub fn body_read_timeout(&self) -> Duration {
         Duration::from_millis(self.0.body_read_timeout_ms.load(Ordering::Relaxed))
     }
 }
@@ -195,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_changed_holds_for_every_clone_and_nothing_else_changes() {
+    fn change_applies_to_all_clones_and_keeps_initial_options() {
         let options = ClientOptions::default();
         let live = LiveOptions::from(options);
         assert_eq!(live.max_in_flight(), options.max_in_flight);

@@ -1,10 +1,10 @@
-//! `Outgoing`: sends small responses together, at the end of the runtime's turn.
+//! `Outgoing`: sends small responses together, at the end of the runtime's turn (one pass over its ready tasks).
 //!
-//! Sending wakes the receiver. If it sleeps, waking it costs the sender more than everything else about a small
-//! request. A client with many connections, such as a pool or a proxy, is woken once for responses that leave right
-//! after one another, but each time if they leave one by one. So what a connection writes waits until all other work
-//! of this turn is done. Redis does the same: it writes its replies before it looks for new events. A single response
-//! does not wait, since its turn ends at once.
+//! Sending wakes the receiver. Waking a sleeping receiver costs the sender more than the rest of a small request.
+//! A client with many connections, such as a pool or a proxy, is woken once for responses that are sent back to
+//! back, but each time if they are sent separately. So a connection's writes are buffered until all other work of
+//! this turn is done. Redis does the same: it writes its replies before it polls for new events. A single response
+//! is not delayed, since its turn ends at once.
 //!
 //! With 64 connections and one serving thread, `/add` took 20 to 25 us instead of 29 to 44 (`docs/performance.md`).
 
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use lally_ports::yield_to_ready_tasks;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::net::Shutdown;
@@ -25,27 +26,25 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use crate::ports::yield_to_ready_tasks;
-
 /// Larger writes are not delayed, because copying them costs as much as it saves.
 const WAITING_BYTES: usize = 4 * 1_024;
 
 /// If a turn has lasted this long, the next connection that writes sends everything that is waiting.
 const LONG_TURN: Duration = Duration::from_millis(1);
 
-/// If a disk blocks the thread, its turn does not end, and perhaps no other connection writes. Then everything that
-/// is waiting is sent after this time.
+/// Buffered data is sent after this time at the latest. If a disk blocks the thread, the turn does not end, and
+/// perhaps no other connection writes.
 const MAX_DELAY: Duration = Duration::from_millis(100);
 
 /// Connections with data to send at the end of the turn.
 #[derive(Debug, Default)]
-pub(crate) struct Outgoing {
-    /// How much data of a connection can wait.
+pub struct Outgoing {
+    /// How many bytes a connection may buffer.
     waiting_bytes: usize,
     waiting: Mutex<Waiting>,
     /// Notified when a turn has something to send.
     begun: Notify,
-    /// The same for [`watch`](Self::watch), in case the turn does not end.
+    /// Wakes [`watch`](Self::watch) when a turn has something to send, in case the turn does not end.
     watched: Notify,
 }
 
@@ -57,14 +56,14 @@ struct Waiting {
 }
 
 impl Outgoing {
-    /// If `gathers` is false, nothing is delayed.
-    pub(crate) fn new(gathers: bool) -> Arc<Self> {
+    /// Creates the sender. If `gathers` is false, nothing is delayed.
+    pub fn new(gathers: bool) -> Arc<Self> {
         let waiting_bytes = if gathers { WAITING_BYTES } else { 0 };
         Arc::new(Self { waiting_bytes, ..Self::default() })
     }
 
     /// Starts a task that sends waiting data at the end of each turn. Dropping the handle stops it.
-    pub(crate) fn start(self: &Arc<Self>) -> AbortOnDropHandle<()> {
+    pub fn start(self: &Arc<Self>) -> AbortOnDropHandle<()> {
         let outgoing = Arc::clone(self);
         // This must be a separate task. Otherwise it could be next in the queue of a blocked thread, where no other
         // thread can run it.
@@ -79,7 +78,7 @@ impl Outgoing {
     }
 
     /// Sends data that has waited too long. Never returns. Cancel safe.
-    pub(crate) async fn watch(&self) -> Infallible {
+    pub async fn watch(&self) -> Infallible {
         loop {
             self.watched.notified().await;
             sleep(MAX_DELAY).await;
@@ -154,7 +153,7 @@ impl Outlet {
         Ok(())
     }
 
-    /// Does the work as soon as the system accepts more data.
+    /// Runs `work`, and retries it each time the socket becomes writable until it no longer blocks.
     fn poll_when_writable<T>(
         &self,
         context: &mut Context<'_>,
@@ -182,8 +181,9 @@ impl Outlet {
     }
 }
 
+/// A TCP connection whose small writes are delayed until the end of the turn.
 #[derive(Debug)]
-pub(crate) struct Socket {
+pub struct Socket {
     stream: OwnedReadHalf,
     outlet: Arc<Outlet>,
     outgoing: Arc<Outgoing>,
@@ -191,7 +191,7 @@ pub(crate) struct Socket {
 
 impl Socket {
     /// A connection whose small writes are sent together with those of others.
-    pub(crate) fn new(stream: TcpStream, outgoing: Arc<Outgoing>) -> Self {
+    pub fn new(stream: TcpStream, outgoing: Arc<Outgoing>) -> Self {
         let (stream, writing) = stream.into_split();
         let outlet = Arc::new(Outlet { stream: writing, unsent: Mutex::default() });
         Self { stream, outlet, outgoing }
@@ -204,7 +204,7 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // A connection may wait for its client only by reading, while the client still waits for the rest of a response.
+        // Keep sending while reading. The connection may only be reading while the client awaits the rest of a response.
         if self.outlet.has_refused_data()
             && let Poll::Ready(Err(error)) = self.outlet.poll_send(context)
         {
@@ -261,7 +261,7 @@ impl AsyncWrite for Socket {
         true
     }
 
-    /// Waiting data counts as sent, just like data in the buffers of the system.
+    /// Flushes the socket. Data that is buffered for the end of the turn counts as sent, like data in kernel buffers.
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.outlet.unsent.lock().waits {
             return Poll::Ready(Ok(()));
@@ -282,14 +282,13 @@ impl AsyncWrite for Socket {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use futures_util::FutureExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    use super::*;
-
-    /// Longer than anything here takes. Only a bug can exceed it.
-    const PATIENCE: Duration = Duration::from_secs(20);
+    /// The timeout for each step of these tests. Only a bug can exceed it.
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     async fn connected(outgoing: &Arc<Outgoing>) -> (Socket, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -300,7 +299,7 @@ mod tests {
 
     async fn received(client: &mut TcpStream, length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length];
-        tokio::time::timeout(PATIENCE, client.read_exact(&mut bytes)).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, client.read_exact(&mut bytes)).await.unwrap().unwrap();
         bytes
     }
 
@@ -310,7 +309,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_writes_leave_together_when_the_turn_ends() {
+    async fn small_writes_are_sent_together_at_end_of_turn() {
         let outgoing = Outgoing::new(true);
         let _sending = outgoing.start();
         let (mut first, mut to_first) = connected(&outgoing).await;
@@ -333,7 +332,7 @@ mod tests {
 
     /// The turn never ends here, as if a disk blocked the thread.
     #[tokio::test(start_paused = true)]
-    async fn nobody_waits_for_a_turn_that_does_not_end() {
+    async fn write_during_long_turn_flushes_all_connections() {
         let outgoing = Outgoing::new(true);
         let mut all = Vec::new();
         for _ in 0..4 {
@@ -351,14 +350,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn where_several_threads_serve_nothing_waits() {
+    async fn writes_are_immediate_when_batching_is_off() {
         let (mut socket, client) = connected(&Outgoing::new(false)).await;
         socket.write_all(b"x").await.unwrap();
         assert!(!has_nothing(&client));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lone_answer_does_not_wait_for_a_turn_that_does_not_end() {
+    async fn single_response_is_sent_after_max_delay() {
         let outgoing = Outgoing::new(true);
         let (mut socket, client) = connected(&outgoing).await;
         socket.write_all(b"x").await.unwrap();
@@ -386,7 +385,7 @@ mod tests {
             expected.extend(vec![b'0' + (length % 64) as u8; length]);
         }
         let mut bytes = Vec::new();
-        let reading = tokio::time::timeout(PATIENCE, client.read_to_end(&mut bytes));
+        let reading = tokio::time::timeout(TIMEOUT, client.read_to_end(&mut bytes));
         let ((), read) = futures_util::future::join(writing, reading).await;
         assert_eq!(read.unwrap().unwrap(), expected.len());
         assert!(bytes == expected);
@@ -394,7 +393,7 @@ mod tests {
 
     /// A client that sends requests but reads no responses.
     #[tokio::test]
-    async fn what_a_client_does_not_take_waits_within_bounds_and_comes_in_the_end() {
+    async fn slow_client_has_bounded_buffer_and_gets_all_data() {
         let outgoing = Outgoing::new(true);
         let (mut socket, mut client) = connected(&outgoing).await;
         let piece = [b'x'; 1_000];
@@ -413,7 +412,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_rest_of_an_answer_is_sent_while_the_connection_only_reads() {
+    async fn unsent_data_is_sent_while_connection_only_reads() {
         let outgoing = Outgoing::new(true);
         let (mut socket, mut client) = connected(&outgoing).await;
         let (piece, mut written) = ([b'x'; 1_000], 0);
@@ -430,14 +429,14 @@ mod tests {
         }
     }
 
-    /// Otherwise the connection would be considered idle before the client has received everything.
+    /// If the write were buffered, the connection would count as idle before the client has received everything.
     #[tokio::test]
-    async fn the_rest_of_an_answer_that_a_client_is_slow_to_take_is_not_put_off() {
+    async fn write_after_partial_write_is_not_buffered() {
         let outgoing = Outgoing::new(true);
         let (mut socket, _client) = connected(&outgoing).await;
-        let answer = vec![b'x'; 64 << 20];
-        let written = socket.write(&answer).await.unwrap();
-        assert!(written < answer.len(), "the system has taken all of it");
+        let response = vec![b'x'; 64 << 20];
+        let written = socket.write(&response).await.unwrap();
+        assert!(written < response.len(), "the system has taken all of it");
         drop(socket.write(b"x").now_or_never());
         assert!(
             socket.outlet.unsent.lock().bytes.is_empty()
@@ -446,7 +445,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_is_sent_although_its_connection_ends() {
+    async fn buffered_data_is_sent_after_connection_closes() {
         let outgoing = Outgoing::new(true);
         for shuts in [true, false] {
             let (mut socket, mut client) = connected(&outgoing).await;
@@ -457,7 +456,7 @@ mod tests {
             drop(socket);
             outgoing.send();
             let mut bytes = Vec::new();
-            tokio::time::timeout(PATIENCE, client.read_to_end(&mut bytes)).await.unwrap().unwrap();
+            tokio::time::timeout(TIMEOUT, client.read_to_end(&mut bytes)).await.unwrap().unwrap();
             assert_eq!(bytes, b"bye");
         }
     }

@@ -1,24 +1,24 @@
-//! `RedisGateway`: what the Redis server does for clients of HTTP. So there is one implementation of each command, and neither
-//! protocol names the other.
+//! `RedisGateway`: how the HTTP server runs Redis commands. With it, each command has one implementation, and
+//! neither protocol module depends on the other.
 
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use lally_domain::{Access, NodeId};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::domain::{Access, NodeId};
+use crate::access::AuthorizedClient;
+use crate::errors::ApiError;
+use crate::stats::activity::NodeActivity;
+use crate::stats::history::Sample;
 
-use super::access::AuthorizedClient;
-use super::activity::NodeActivity;
-use super::errors::ApiError;
-use super::history::Sample;
-
+/// Runs Redis commands for HTTP clients.
 /// All methods are cancel safe, but commands that have begun may take effect.
 #[async_trait]
-pub(crate) trait RedisGateway: Send + Sync {
+pub trait RedisGateway: Send + Sync {
     /// Runs commands in a session of their own. Returns one reply for each, in RESP3. The commands count in the metrics and
     /// towards `max_in_flight` as those of any connection do.
     async fn run(
@@ -39,36 +39,39 @@ pub(crate) trait RedisGateway: Send + Sync {
     /// The commands that [`run`](Self::run) takes, each followed by its subcommands.
     fn help(&self, access: &Access) -> Vec<CommandHelp>;
 
-    /// `HOST:PORT` of the members whose Redis port is known.
+    /// `HOST:PORT` of the nodes whose Redis port is known.
     async fn addresses(&self) -> BTreeMap<NodeId, String>;
 
-    /// The activity of each member that answers, with this one.
+    /// The client activity of each node that responds, including this one.
     async fn activity(&self) -> Vec<NodeActivity>;
 
-    /// Their samples after this Unix time.
+    /// The history samples after this Unix time, from each node that responds.
     async fn history(&self, since_ms: i64) -> Vec<Sample>;
 }
 
 /// A message for a subscriber.
-pub(crate) struct Published {
-    pub(crate) channel: Bytes,
-    pub(crate) pattern: Option<Bytes>,
-    pub(crate) message: Bytes,
+pub struct Published {
+    /// The channel that the message was published to.
+    pub channel: Bytes,
+    /// The pattern that matched the channel, for a subscription by pattern.
+    pub pattern: Option<Bytes>,
+    /// The content of the message.
+    pub message: Bytes,
 }
 
 /// A Redis command or subcommand.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct CommandHelp {
-    /// In lower case, such as `set` or `xinfo groups`.
-    pub(crate) name: String,
+pub struct CommandHelp {
+    /// The name in lower case, such as `set` or `xinfo groups`.
+    pub name: String,
     /// What follows the name. Words in capitals are keywords, and parts in brackets are optional.
-    pub(crate) arguments: &'static str,
+    pub arguments: &'static str,
     /// What it does, in one line.
-    pub(crate) summary: &'static str,
+    pub summary: &'static str,
     /// Its section in the documentation.
-    pub(crate) group: &'static str,
+    pub group: &'static str,
     /// Whether it may change data.
-    pub(crate) writes: bool,
+    pub writes: bool,
     /// Whether the token allows it, at least for some keys.
-    pub(crate) allowed: bool,
+    pub allowed: bool,
 }

@@ -1,21 +1,21 @@
 //! `ReplyBudget`: limits the memory of all replies that wait to be sent, whatever their protocol.
 //!
-//! A short request can have a long reply, and a client need not read it. So a long reply reserves its memory until it is sent.
-//! Short ones do not, so that slow clients cannot keep a node from answering others.
+//! A short request can have a long reply, and a client need not read it. So a long reply reserves its memory until
+//! it is sent. Short replies do not, so that slow clients cannot stop a node from replying to others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use super::errors::{ApiError, Code};
+use crate::errors::{ApiError, Code};
 
 /// Replies up to this length are not counted. `max_connections` limits them.
-pub(crate) const UNCOUNTED_BYTES: usize = 64 * 1_024;
+pub const UNCOUNTED_BYTES: usize = 64 * 1_024;
 
 /// The memory for replies. All clones share it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ReplyBudget(Arc<Counts>);
+pub struct ReplyBudget(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -25,38 +25,40 @@ struct Counts {
 
 /// A part of the budget. It is released when dropped.
 #[derive(Debug)]
-pub(crate) struct Reservation {
+pub struct Reservation {
     budget: ReplyBudget,
     bytes: usize,
 }
 
 /// Why a reply is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NoRoom {
+pub enum NoRoom {
+    /// The reply exceeds the whole budget, which has this many bytes.
     #[error("the reply is longer than {0} bytes (max_reply_memory); ask for less at once")]
     TooLong(usize),
+    /// Other replies use up the budget for now.
     #[error("replies that clients have not read yet use up max_reply_memory; try again later")]
     Busy,
 }
 
 impl ReplyBudget {
-    /// Changes the limit, in bytes. Reservations stay.
-    pub(crate) fn set_max(&self, bytes: usize) {
+    /// Changes the limit, in bytes. Existing reservations are kept.
+    pub fn set_max(&self, bytes: usize) {
         self.0.max.store(bytes, Ordering::Relaxed);
     }
 
     /// The bytes that are reserved.
-    pub(crate) fn used(&self) -> usize {
+    pub fn used(&self) -> usize {
         self.0.used.load(Ordering::Relaxed)
     }
 
     /// How long a reply may be now, in bytes.
-    pub(crate) fn room(&self) -> usize {
+    pub fn room(&self) -> usize {
         self.max().saturating_sub(self.used()).max(UNCOUNTED_BYTES)
     }
 
     /// An empty reservation.
-    pub(crate) fn reservation(&self) -> Reservation {
+    pub fn reservation(&self) -> Reservation {
         Reservation { budget: self.clone(), bytes: 0 }
     }
 
@@ -66,13 +68,13 @@ impl ReplyBudget {
 }
 
 impl Reservation {
-    /// How long the reply may be without growing this.
-    pub(crate) fn bytes(&self) -> usize {
+    /// The reply size that this reservation covers.
+    pub fn bytes(&self) -> usize {
         self.bytes.max(UNCOUNTED_BYTES)
     }
 
-    /// Makes it large enough for a reply of this length. After an error, it is as it was.
-    pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), NoRoom> {
+    /// Grows the reservation to cover a reply of this size. On an error, it is unchanged.
+    pub fn grow_to(&mut self, bytes: usize) -> Result<(), NoRoom> {
         if bytes <= self.bytes() {
             return Ok(());
         }
@@ -80,7 +82,7 @@ impl Reservation {
         if bytes > max {
             return Err(NoRoom::TooLong(max));
         }
-        // In steps, so that threads rarely meet here.
+        // Grow in steps, to reduce contention between threads.
         let more = bytes.next_multiple_of(UNCOUNTED_BYTES).min(max) - self.bytes;
         let add = |used: usize| Some(used + more).filter(|used| *used <= max);
         let added = self.budget.0.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
@@ -88,7 +90,7 @@ impl Reservation {
     }
 
     /// Counts a reply of this length, even if that exceeds the budget.
-    pub(crate) fn set(&mut self, bytes: usize) {
+    pub fn set(&mut self, bytes: usize) {
         let bytes = if bytes > UNCOUNTED_BYTES { bytes } else { 0 };
         if bytes != self.bytes {
             self.budget.0.used.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
@@ -96,8 +98,8 @@ impl Reservation {
         }
     }
 
-    /// The same bytes. The reservation lasts until all copies of them are dropped.
-    pub(crate) fn attach(self, bytes: Bytes) -> Bytes {
+    /// Attaches the reservation to `bytes`, so that it lasts until all their clones are dropped.
+    pub fn attach(self, bytes: Bytes) -> Bytes {
         struct Reserved {
             bytes: Bytes,
             _reservation: Reservation,
@@ -135,7 +137,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     #[test]
-    fn long_replies_share_the_budget_until_they_are_dropped_and_short_ones_always_fit() {
+    fn long_replies_share_budget_and_short_ones_always_fit() {
         let budget = ReplyBudget::default();
         budget.set_max(3 * MIB);
         let (mut first, mut second) = (budget.reservation(), budget.reservation());

@@ -8,10 +8,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// If nobody has connected for this time, and no connection is open, the server is unused.
+/// The server counts as unused if no connection is open and none was accepted for this long.
 const UNUSED_AFTER: Duration = Duration::from_secs(60);
 
-/// How long connections that were accepted last have for their requests.
+/// How long the last accepted connections get to finish their requests.
 const LAST_REQUESTS_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Stops a server in two steps. Clones stop the same server.
@@ -21,19 +21,19 @@ const LAST_REQUESTS_TIMEOUT: Duration = Duration::from_millis(200);
 /// closes what is left.
 #[derive(Debug, Clone, Default)]
 pub struct Shutdown {
-    /// One token per open connection; closed once clients are told to reconnect.
-    pub(crate) connections: TaskTracker,
+    /// One token per open connection; closed once the server winds down.
+    pub connections: TaskTracker,
     /// When the last connection was accepted.
-    pub(crate) last_connected: Arc<watch::Sender<Option<Instant>>>,
+    pub last_connected: Arc<watch::Sender<Option<Instant>>>,
     /// Cancelled when no more connections are accepted.
-    pub(crate) refuse: CancellationToken,
+    pub refuse: CancellationToken,
     /// Cancelled when open connections are closed.
-    pub(crate) close: CancellationToken,
+    pub close: CancellationToken,
 }
 
 impl Shutdown {
-    /// Serves requests for `delay` more, and closes each connection after its next answer. Then refuses new
-    /// connections. There is no delay if the server is unused. Cancel safe: what has begun stays.
+    /// Keeps serving for `delay`, but closes each connection after its next response. Then rejects new connections.
+    /// There is no delay if the server is unused. Cancel safe: steps already taken stay in effect.
     pub async fn wind_down(&self, delay: Duration) {
         let last = *self.last_connected.borrow();
         let is_used =
@@ -53,7 +53,7 @@ impl Shutdown {
         self.close.cancel();
     }
 
-    /// Resolves once the server was told to stop and no connection is open. Cancel safe.
+    /// Resolves once the server is stopping and no connection is open. Cancel safe.
     pub async fn drained(&self) {
         self.connections.wait().await;
     }

@@ -7,8 +7,8 @@ use std::fmt;
 
 use serde_json::Value as Json;
 
-use super::config::KEYS;
-use super::effective::Settings;
+use crate::config::KEYS;
+use crate::effective::Settings;
 
 /// The differences between a new configuration and the one that a node runs with.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -67,7 +67,7 @@ impl Settings {
         Ok(changes)
     }
 
-    /// Takes over the changes that take effect at once. All other settings stay as they were at the start.
+    /// Applies the settings of `new` that can change at run time. All other settings keep their startup values.
     pub fn take_live(&mut self, new: &Self) {
         self.file.clone_from(&new.file);
         for ((key, was), is) in KEYS.iter().zip(&mut self.keys).zip(&new.keys) {
@@ -81,10 +81,10 @@ impl Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::config::{ConfigInputs, Flags};
+    use crate::{ConfigInputs, Flags};
 
     fn settings(args: &[&str]) -> Settings {
-        ConfigInputs::new(Flags::parse(args), []).load().unwrap().1
+        ConfigInputs::new(Flags::parse(args).unwrap(), []).load().unwrap().1
     }
 
     fn changes(from: &[&str], to: &[&str]) -> Changes {
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_effect_at_once_is_told_from_what_needs_a_restart() {
+    fn live_changes_are_separated_from_those_needing_restart() {
         let to = ["--max-memory=1GiB", "--fsync=always", "--log-level=debug", "--grpc-port=1"];
         let changes = changes(&["--read-quorum=2", "--max-memory=2GiB"], &to);
         let live: Vec<_> = changes.live.iter().map(ToString::to_string).collect();
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_in_other_words_is_no_change() {
+    fn same_value_in_other_units_is_not_a_change() {
         let from = ["--max-memory=1GiB", "--request-timeout=2s", "--max-value-bytes=1024"];
         let to = ["--max-memory=1024MiB", "--request-timeout=2000ms", "--max-value-bytes=1KiB"];
         assert_eq!(changes(&from, &to), Changes::default());
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_a_restart_is_named_until_then() {
+    fn change_needing_restart_is_reported_until_restart() {
         let (mut running, new) = (settings(&[]), settings(&["--max-in-flight=7", "--bind=::1"]));
         running.take_live(&new);
         let left = running.changes_to(&new).unwrap();
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_need_a_restart_if_they_say_something_else() {
+    fn changed_sections_need_restart() {
         let dir = tempfile::tempdir().unwrap();
         let read = |text: &str| {
             let file = dir.path().join("lally.yml");
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_gone_is_no_wish_for_the_defaults() {
+    fn reload_rejects_missing_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lally.yml");
         std::fs::write(&file, "").unwrap();
@@ -160,9 +160,9 @@ mod tests {
         assert!(settings(&[]).changes_to(&with).is_ok());
     }
 
-    /// The table in the reference matches this list.
+    /// The table in `docs/configuration.md` lists exactly the settings that can change at run time.
     #[test]
-    fn the_reference_names_what_takes_effect_at_once() {
+    fn docs_list_all_live_settings() {
         let reference = include_str!("../../../docs/configuration.md");
         let start = reference.find("## Changing settings").unwrap();
         let table = reference[start..].split("\n## ").next().unwrap();

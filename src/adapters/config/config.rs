@@ -1,6 +1,6 @@
 //! `Config`: every setting of a node, with its name, type, help, range and default.
 //!
-//! Flags, environment variables, `lally config`, `/admin/config` and reloading follow from this list.
+//! Flags, environment variables, `lally config`, `/admin/config` and reloading are all derived from this list.
 
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use bytesize::{GIB, KIB, MIB};
 use figment::value::Dict;
+use lally_domain::{Eviction, MAX_VALUE_BYTES, QuorumSpec};
 
-use crate::domain::{Eviction, MAX_VALUE_BYTES, QuorumSpec};
-
-use super::forms::{self, Fsync, LogFormat, RedisPort, RedisReads};
-use super::hooks::{self, PolicyRuleConfig, WebhookConfig};
-use super::memory::default_max_memory;
-use super::setting::{
+use crate::forms::{Fsync, LogFormat, RedisPort, RedisReads};
+use crate::hooks::{PolicyRuleConfig, WebhookConfig};
+use crate::memory::default_max_memory;
+use crate::setting::{
     KeySpec, Kind, Setting, choice, count, duration, path, settings, size, switch,
 };
-use super::value_parsers::{self, AdvertiseAddr, SeedAddr};
+use crate::value_parsers::{AdvertiseAddr, SeedAddr};
+use crate::{forms, hooks, value_parsers};
 
 settings! {
     /// The settings of a node. Sizes are in bytes. `copies` is 0 for `all`.
@@ -30,32 +30,32 @@ settings! {
         fresh: bool = switch().or("false");
         /// Replace the node's log with this one and replay it; the old log is moved aside
         replay_log: Option<PathBuf> = path("a log").optional();
-        /// If the log is damaged, move it aside and get the data from the other members
+        /// If the log is damaged, move it aside and get the data from the other nodes
         recover_from_peers: bool = switch().or("false");
         /// Directory of the log and the node's identity; created if it is missing
         data_dir: PathBuf = path("a directory").or("./lally-data");
         /// When to fsync the log: 'always' (before each acknowledgement), 'everysec' or 'never'
         fsync: Fsync = choice("POLICY", "an fsync policy", &[(Fsync::Always, "always"), (Fsync::EverySec, "everysec"), (Fsync::Never, "never")]).or("everysec");
-        /// Directory for backups on a schedule [default: no such backups]
+        /// Directory for scheduled backups [default: no scheduled backups]
         backup_dir: Option<PathBuf> = path("a directory").optional();
         /// Time between two backups into `backup_dir`
         backup_interval: Duration = duration("1s", "8760h").or("1h");
-        /// How many backups of this node stay in `backup_dir`
+        /// How many backups of this node are kept in `backup_dir`
         backup_keep: usize = count(1, 100_000).or("24");
     }
 
     "Addresses and cluster" {
-        /// gRPC address of any member of the cluster to join; can be repeated, or a comma-separated list
+        /// gRPC address of any node of the cluster to join; can be repeated, or a comma-separated list
         seed_node: Vec<SeedAddr> = forms::seeds().or_default();
         /// Port of the HTTP API; 0 = any free port
         http_port: u16 = forms::port().or("3000");
         /// Port of the gRPC server, for other nodes; 0 = any free port
         grpc_port: u16 = forms::port().or("50071");
-        /// Port for clients of Redis; 0 = any free port, 'off' = none [default: 6379, unless it is taken]
+        /// Port for Redis clients; 0 = any free port, 'off' = none [default: 6379, unless it is taken]
         redis_port: RedisPort = forms::port_or_off().or_default();
-        /// Port for clients of Redis Cluster; 0 = any free port [default: none]
+        /// Port for Redis Cluster clients; 0 = any free port [default: none]
         redis_cluster_port: Option<u16> = forms::port().optional();
-        /// Unix socket for clients of Redis, besides the port
+        /// Unix socket for Redis clients, in addition to the port
         redis_socket: Option<PathBuf> = path("a Unix socket").optional();
         /// Where clients that use Sentinel reach this node [default: the advertised host, and the Redis port]
         redis_advertise_addr: Option<AdvertiseAddr> = forms::advertised("clients").optional();
@@ -74,8 +74,8 @@ settings! {
         write_quorum: QuorumSpec = forms::quorum().or("1").live();
         /// Timeout of a client request
         request_timeout: Duration = duration("1ms", "10s").or("2s").live();
-        /// Where Redis clients read: 'home' sees every earlier write, 'local' can be a moment old
-        redis_reads: RedisReads = choice("PLACE", "a place to read", &[(RedisReads::Home, "home"), (RedisReads::Local, "local")]).or("home");
+        /// Where Redis clients read: 'primary' sees every earlier write, 'local' can be a moment old
+        redis_reads: RedisReads = choice("PLACE", "a place to read", &[(RedisReads::Primary, "primary"), (RedisReads::Local, "local")]).or("primary");
     }
 
     "Partitions" {
@@ -131,7 +131,7 @@ settings! {
         write_timeout: Duration = duration("10ms", "1h").or("30s");
         /// Maximum size of the write queue of the log; when it is full, writes wait, and get 503 after a second
         max_log_queue: usize = size(MIB, 64 * GIB).or("64MiB");
-        /// Maximum size of the hints for one absent member; above it, all its data is compared
+        /// Maximum size of the hints for one node that is down; above it, all its data is compared
         max_hints: usize = size(64 * KIB, 64 * GIB).or("64MiB");
         /// Maximum number of peer connections; a peer uses three, more are closed immediately
         max_peer_connections: usize = count(1, 1_000_000).or("1024");
@@ -144,15 +144,15 @@ settings! {
     "Between nodes" {
         /// Maximum clock drift between nodes; versions further in the future are refused
         max_clock_drift: Duration = duration("1ms", "1h").or("500ms");
-        /// How long the home node may be silent before another member takes its role; use the same on all nodes
+        /// How long the primary may be silent before another node takes over; use the same on all nodes
         failover_timeout: Duration = duration("100ms", "60s").or("1s");
         /// How often nodes compare their data
         anti_entropy_interval: Duration = duration("10ms", "24h").or("30s");
         /// Minimum time to keep the tombstone of a removed key, unless memory is short
         tombstone_grace: Duration = duration("1m", "8760h").or("1m");
-        /// How long a member may be down before the others drop tombstones without waiting for it
+        /// How long a node may be down before the others drop tombstones without waiting for it
         max_absence: Duration = duration("1m", "8760h").or("168h");
-        /// How long to wait for a member that is down while tombstones fill the memory
+        /// How long to wait for a node that is down while tombstones fill the memory
         min_absence: Duration = duration("1s", "8760h").or("1m");
     }
 
@@ -184,17 +184,17 @@ settings! {
         redis_max_value_bytes: usize = size(1, MAX_VALUE_BYTES as u64).or("64MiB").live();
         /// Hooks to turn on: 'audit'; can be repeated, or a comma-separated list
         hooks: Vec<String> = forms::hook_names().or_default();
-        /// Threads that serve requests [default: one less than cores, at least 1]
+        /// Threads that serve requests [default: number of cores minus one, at least 1]
         worker_threads: NonZeroUsize = count(1, 1_024).map(|it| NonZeroUsize::new(it).unwrap_or(NonZeroUsize::MIN))
             .or_derived(|_| Some(default_worker_threads()));
         /// Rules that refuse operations, in the order in which they are checked
         policy: Vec<PolicyRuleConfig> = Setting::new(Kind::Section, "", hooks::POLICY, hooks::policy).or_default();
-        /// Receivers of changes
+        /// HTTP endpoints that are notified of changes
         webhooks: Vec<WebhookConfig> = Setting::new(Kind::Section, "", hooks::WEBHOOKS, hooks::webhooks).or_default();
     }
 }
 
-/// The flag that says which file to read. It is no key of that file.
+/// The flag that names the configuration file. It cannot be set in that file.
 pub(super) static CONFIG: LazyLock<KeySpec> = LazyLock::new(|| {
     let help = "Configuration file in YAML [default: ./lally.yml if it exists]";
     path("a YAML file").named("config", "Other settings", help)
@@ -218,18 +218,19 @@ impl KeySpec {
     }
 }
 
-/// In JSON, one byte of a value can take six. The seventh is for the rest of the body.
+/// The default of `max_body_bytes`. JSON escaping can turn one byte of a value into six. The seventh part is for
+/// the rest of the body.
 fn default_body_bytes(others: &Dict) -> Option<u64> {
     Some((7 * value_parsers::size(others.get("max_value_bytes")?).ok()?).max(2 * MIB))
 }
 
-/// The least one holds the longest value with every byte escaped.
+/// The default of `max_reply_memory`. Its minimum fits the longest value with every byte escaped.
 fn default_reply_memory(others: &Dict) -> u64 {
     let max_memory = others.get("max_memory").and_then(|it| value_parsers::size(it).ok());
     (max_memory.unwrap_or_default() / 4).clamp(128 * MIB, 64 * GIB)
 }
 
-/// One thread less than there are cores. The last core is for the kernel, the log, and compactions.
+/// The number of cores minus one. The last core is for the kernel, the log, and compactions.
 fn default_worker_threads() -> u64 {
     std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64 - 1).clamp(1, 1_024)
 }
@@ -239,14 +240,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flag_is_the_name_in_hyphens() {
+    fn flag_is_setting_name_with_hyphens() {
         for key in KeySpec::flags() {
             assert_eq!(key.flag, key.name.replace('_', "-"));
         }
     }
 
     #[test]
-    fn a_misspelt_key_finds_the_right_one() {
+    fn misspelt_key_suggests_nearest_key() {
         for (typed, meant) in [
             ("http_prot", Some("http_port")),
             ("http-port", Some("http_port")),
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reference_has_every_key_with_its_flag_variable_and_default() {
+    fn docs_list_every_key_with_flag_variable_and_default() {
         let reference = include_str!("../../../docs/configuration.md");
         for key in KeySpec::flags() {
             let row = reference

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::config::Config;
-use super::effective::Settings;
-use super::flags::Flags;
-use super::layers::{self, ConfigError};
-use super::rules::Purpose;
-use super::setting::KeySpec;
+use crate::config::Config;
+use crate::effective::Settings;
+use crate::flags::Flags;
+use crate::layers;
+use crate::layers::ConfigError;
+use crate::rules::Purpose;
+use crate::setting::KeySpec;
 
 /// The file that is read if it exists and no other file is given.
 const DEFAULT_FILE: &str = "./lally.yml";
@@ -17,7 +18,7 @@ const DEFAULT_FILE: &str = "./lally.yml";
 /// reload. They override it, as they did at the start. `Debug` is missing, because the environment may contain a token.
 pub struct ConfigInputs {
     pub(super) flags: Flags,
-    /// Without empty variables, except those that must not be empty.
+    /// The environment variables. Empty ones are dropped, except those for which an empty value is an error.
     pub(super) environment: BTreeMap<String, String>,
     pub(super) default_file: PathBuf,
 }
@@ -48,16 +49,16 @@ impl ConfigInputs {
     /// Reads the configuration with which a node would start now, and the same settings as they were written.
     ///
     /// # Errors
-    /// All mistakes in it.
+    /// Lists every mistake in the configuration.
     pub fn load(&self) -> Result<(Config, Settings), ConfigError> {
         layers::merge(&self.flags.0, &self.environment, &self.default_file, Purpose::Run)
     }
 
-    /// Reads the configuration of a node for a command that needs to know something about the node. So it does not
-    /// matter here whether the node would be open to everybody.
+    /// Reads a node's configuration for a CLI command that only needs information about the node. Skips the check
+    /// that a node on a public address has tokens and certificates.
     ///
     /// # Errors
-    /// All other mistakes in it.
+    /// Lists every other mistake in the configuration.
     pub fn load_for_command(&self) -> Result<Config, ConfigError> {
         Ok(layers::merge(&self.flags.0, &self.environment, &self.default_file, Purpose::Ask)?.0)
     }
@@ -68,11 +69,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_is_read_anew_and_the_environment_and_the_flags_still_win() {
+    fn reload_rereads_file_and_keeps_environment_and_flag_overrides() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.yml");
         let write = |text: &str| std::fs::write(&path, text).unwrap();
-        let flags = Flags::parse(&["--config", path.to_str().unwrap(), "--http-port", "1"]);
+        let flags =
+            Flags::parse(&["--config", path.to_str().unwrap(), "--http-port", "1"]).unwrap();
         let env = [("LALLY_GRPC_PORT".to_owned(), "2".to_owned())];
         let inputs = ConfigInputs::new(flags, env);
         write("max_in_flight: 3\n");

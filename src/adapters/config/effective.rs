@@ -1,6 +1,6 @@
 //! `Settings`: the value of each key, and where it was set.
 //!
-//! A node uses [`Config`](super::Config). `Settings` is for showing a configuration and for comparing two of them. It has the values
+//! A node uses [`Config`](crate::Config). `Settings` is for showing a configuration and for comparing two of them. It has the values
 //! as they were written. Secrets are in files, so only paths appear here. The path of a webhook's URL can be a secret
 //! too, so the URL is shown only up to its host.
 
@@ -10,10 +10,10 @@ use axum::http::Uri;
 use figment::value::Value;
 use serde_json::{Value as Json, json};
 
-use super::config::KEYS;
-use super::forms::RedisPort;
-use super::setting::{KeySpec, Kind};
-use super::value_parsers::list_of;
+use crate::config::KEYS;
+use crate::forms::RedisPort;
+use crate::setting::{KeySpec, Kind};
+use crate::value_parsers::list_of;
 
 /// Where the value of a key comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,12 +23,12 @@ pub(super) enum SettingSource {
     File(String),
     /// The environment variable with this name.
     Environment(String),
-    /// This flag.
+    /// The command-line flag with this name.
     CommandLine(String),
 }
 
 impl SettingSource {
-    /// Says in an error message where this key was set.
+    /// Describes where `key` was set, for an error message.
     pub(super) fn place(&self, key: &str) -> String {
         match self {
             Self::Default => format!("the default of {key}"),
@@ -76,7 +76,7 @@ pub struct ShowForm {
 pub struct Settings {
     /// The file that was read, if any.
     pub(super) file: Option<PathBuf>,
-    /// In the order of [`KEYS`].
+    /// The value of each key, in the order of [`KEYS`].
     pub(super) keys: Vec<Effective>,
 }
 
@@ -178,18 +178,18 @@ fn one_line(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::config::{ConfigInputs, Flags};
+    use crate::{ConfigInputs, Flags};
 
     fn settings(args: &[&str], env: &[(&str, &str)]) -> Settings {
         let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        ConfigInputs::new(Flags::parse(args), env).load().unwrap().1
+        ConfigInputs::new(Flags::parse(args).unwrap(), env).load().unwrap().1
     }
 
     const PLAIN: ShowForm = ShowForm { with_sources: false, json: false };
     const SOURCES: ShowForm = ShowForm { with_sources: true, json: false };
 
     #[test]
-    fn every_key_is_shown_with_what_set_it() {
+    fn every_key_is_shown_with_its_source() {
         let shown = settings(
             &["--http-port", "1", "--seed-node", "a:1", "--seed-node", "b:2"],
             &[("LALLY_MAX_MEMORY", "1GiB"), ("RUST_LOG", "warn")],
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_is_a_file_that_says_the_same() {
+    fn shown_settings_round_trip_as_config_file() {
         let dir = tempfile::tempdir().unwrap();
         let odd = "it's # a: \"path\"\nof two lines";
         let args = ["--data-dir", odd, "--hooks", "audit", "--fresh", "--read-quorum=majority"];
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_are_shown_without_what_is_secret_in_them() {
+    fn sections_are_shown_with_secrets_hidden() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lally.yml");
         let policy = "policy: [{refuse: remove, keys: ['frozen:*']}]";
@@ -252,7 +252,8 @@ mod tests {
         );
         // A hidden URL is not accepted as a URL.
         std::fs::write(&file, shown).unwrap();
-        let refused = ConfigInputs::new(Flags::parse(&["--config", &path]), []).load().unwrap_err();
+        let refused =
+            ConfigInputs::new(Flags::parse(&["--config", &path]).unwrap(), []).load().unwrap_err();
         assert!(refused.to_string().contains("webhook 1, url"), "{refused}");
         // Sections that are not set are listed too.
         let none = self::settings(&[], &[]).shown(SOURCES);
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn as_json_values_keep_their_types() {
+    fn json_output_keeps_value_types() {
         let shown = |form| -> Json {
             serde_json::from_str(&settings(&["--http-port", "1"], &[]).shown(form)).unwrap()
         };

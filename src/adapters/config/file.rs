@@ -8,9 +8,9 @@ use std::path::Path;
 use serde::Deserializer;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 
-use super::setting::KeySpec;
+use crate::setting::KeySpec;
 
-/// No configuration is longer, but a device or a log given by mistake is.
+/// Size limit of the configuration file. It guards against reading a device or a log that was given by mistake.
 const MAX_FILE_BYTES: u64 = 1_024 * 1_024;
 
 /// The contents of the file. An error is the end of a sentence that begins with the path.
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_told_from_what_says_that_there_is_to_be_nothing() {
+    fn blank_value_is_distinguished_from_explicit_null() {
         for (yaml, expected) in [
             ("tokens:", &["tokens"][..]),
             ("tokens: # none yet", &["tokens"]),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_that_closes_a_node_is_one() {
+    fn all_tls_and_token_keys_restrict_access() {
         for key in KeySpec::flags() {
             assert_eq!(
                 key.restricts_access,

@@ -2,13 +2,22 @@
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
-use super::setting::{KeySpec, Kind};
+use crate::setting::{KeySpec, Kind};
 
 /// The settings that were given as flags: to a node, or to a command that reads the configuration of a node.
 #[derive(Debug, Default)]
 pub struct Flags(pub(super) Vec<(&'static str, String)>);
 
 impl Flags {
+    /// Parses the flags of a node, such as `["--http-port", "0"]`.
+    ///
+    /// # Errors
+    /// If a flag is unknown or has no value. Values are checked when the configuration is loaded.
+    pub fn parse(args: &[&str]) -> Result<Self, Error> {
+        let command = Self::augment_args(Command::new("lally").no_binary_name(true));
+        Self::from_arg_matches(&command.try_get_matches_from(args)?)
+    }
+
     /// The flags of all settings.
     pub fn all() -> impl Iterator<Item = Arg> {
         KeySpec::flags().map(|key| arg(key).help_heading(key.heading))
@@ -48,7 +57,7 @@ impl FromArgMatches for Flags {
 /// The text of a key, if the command has that flag and it was given.
 fn text(matches: &ArgMatches, key: &KeySpec) -> Option<String> {
     let values = matches.try_get_many::<String>(key.name).ok().flatten()?;
-    // Several flags of a list are the same as one flag with all values.
+    // Repeating a list flag is the same as giving it once with all values.
     Some(values.map(String::as_str).collect::<Vec<_>>().join(","))
 }
 
@@ -74,19 +83,12 @@ mod tests {
         Flags::augment_args(Command::new("lally").no_binary_name(true))
     }
 
-    impl Flags {
-        /// The flags in these arguments, which must be valid.
-        pub(crate) fn parse(args: &[&str]) -> Self {
-            Self::from_arg_matches(&command().try_get_matches_from(args).unwrap()).unwrap()
-        }
-    }
-
     fn given(args: &[&str]) -> Vec<(&'static str, String)> {
-        Flags::parse(args).0
+        Flags::parse(args).unwrap().0
     }
 
     #[test]
-    fn hyphens_and_underscores_are_the_same() {
+    fn flags_accept_hyphens_and_underscores() {
         for args in [["--http-port", "1"], ["--http_port", "1"]] {
             assert_eq!(given(&args), [("http_port", "1".to_owned())]);
         }
@@ -94,24 +96,24 @@ mod tests {
     }
 
     #[test]
-    fn nothing_given_is_nothing_set() {
+    fn no_arguments_set_no_flags() {
         assert!(given(&[]).is_empty());
     }
 
     #[test]
-    fn fresh_needs_no_value_and_may_have_one() {
+    fn fresh_flag_takes_optional_value() {
         assert_eq!(given(&["--fresh"]), [("fresh", "true".to_owned())]);
         assert_eq!(given(&["--fresh=false"]), [("fresh", "false".to_owned())]);
     }
 
     #[test]
-    fn seeds_add_up() {
+    fn repeated_seed_flags_are_combined() {
         let seeds = given(&["--seed-node", "a:1", "--seed_node", "b:2,c:3"]);
         assert_eq!(seeds, [("seed_node", "a:1,b:2,c:3".to_owned())]);
     }
 
     #[test]
-    fn the_help_shows_every_flag_its_default_and_its_variable() {
+    fn help_shows_every_flag_with_default_and_variable() {
         let help = command().render_help().to_string();
         for key in KeySpec::flags() {
             assert!(help.contains(&format!("--{}", key.flag)), "{}", key.name);

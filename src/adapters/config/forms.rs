@@ -1,15 +1,15 @@
-//! The forms of the settings that are more than a number, a size, a duration or a path.
+//! Types and parsers for the settings that are not a plain number, size, duration or path.
 
 use std::net::IpAddr;
 
 use figment::value::Value;
+use lally_domain::{Eviction, QuorumSpec};
+use lally_ports::MAX_COPIES;
 
-use crate::domain::{Eviction, QuorumSpec};
-use crate::ports::MAX_COPIES;
-
-use super::setting::{Kind, Setting, one_of};
-use super::value_parsers::{
-    self, AdvertiseAddr, SeedAddr, in_range, integer, list_of, quoted, shown, text,
+use crate::setting::{Kind, Setting, one_of};
+use crate::value_parsers;
+use crate::value_parsers::{
+    AdvertiseAddr, SeedAddr, in_range, integer, list_of, quoted, shown, text,
 };
 
 /// The hooks that the configuration can enable.
@@ -32,35 +32,35 @@ pub enum Fsync {
 /// The format of log messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// Lines for people.
+    /// Human-readable lines.
     Text,
     /// One JSON object per line.
     Json,
 }
 
-/// Where clients of Redis read.
+/// Which node serves the reads of Redis clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedisReads {
-    /// At the home node.
-    Home,
-    /// At the node to which they are connected.
+    /// The primary.
+    Primary,
+    /// The node that the client is connected to.
     Local,
 }
 
-/// Where clients of Redis connect.
+/// The port on which the node listens for Redis clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RedisPort {
-    /// At [`DEFAULT`](Self::DEFAULT), unless somebody else has that port.
+    /// Listens on [`DEFAULT`](Self::DEFAULT), unless that port is in use.
     #[default]
     Default,
-    /// At this port. 0 means any free port.
+    /// Listens on this port. 0 means any free port.
     Number(u16),
-    /// Nowhere.
+    /// Does not listen on a TCP port for Redis clients.
     Off,
 }
 
 impl RedisPort {
-    /// The port of Redis.
+    /// The standard Redis port.
     pub const DEFAULT: u16 = 6_379;
 }
 
@@ -71,13 +71,13 @@ pub(super) fn port() -> Setting<u16> {
 pub(super) fn port_or_off() -> Setting<RedisPort> {
     Setting::new(Kind::Number, "N", format!("{PORT}, or off"), |value| match value {
         Value::String(_, text) if text == "off" => Ok(RedisPort::Off),
-        // YAML reads `off` like this, too.
+        // YAML may parse `off` as `false`.
         Value::Bool(_, false) => Ok(RedisPort::Off),
         _ => in_range(integer(value)?, 0, 65_535, value).map(RedisPort::Number),
     })
 }
 
-/// 0 stands for `all`.
+/// The form of the `copies` setting. `all` is parsed as 0.
 pub(super) fn copies() -> Setting<usize> {
     let expected = format!("all, or a whole number from 1 to {MAX_COPIES}");
     Setting::new(Kind::Number, "N", expected, |value| match value.as_str() {

@@ -6,19 +6,19 @@ use std::time::Duration;
 use axum::http::Uri;
 use bytesize::{GIB, KIB};
 use figment::value::{Dict, Value};
+use lally_domain::MAX_VALUE_BYTES;
+use lally_ports::OpKind;
 
-use crate::domain::MAX_VALUE_BYTES;
-use crate::ports::OpKind;
+use crate::setting::{KeySpec, Kind, Setting, count, duration, settings, size, switch};
+use crate::value_parsers;
+use crate::value_parsers::{ValueError, items, list_of, quoted, shown};
 
-use super::setting::{KeySpec, Kind, Setting, count, duration, settings, size, switch};
-use super::value_parsers::{self, ValueError, items, list_of, quoted, shown};
-
-/// The expected forms of the sections.
+/// The expected forms of the sections, for error messages.
 pub(super) const POLICY: &str =
     "a list of rules as in docs/hooks.md: - {refuse: [add, remove], keys: [\"frozen:*\"]}";
 pub(super) const WEBHOOKS: &str = "a list of webhooks as in docs/hooks.md: - {name: search, url: \"http://HOST/PATH\", secret_file: PATH}";
 
-/// Each webhook has its own thread.
+/// The maximum number of webhooks. Each one has its own thread.
 const MAX_WEBHOOKS: usize = 16;
 
 const CHANGES: [OpKind; 4] = [OpKind::Add, OpKind::Remove, OpKind::Expire, OpKind::Increment];
@@ -26,15 +26,15 @@ const CHANGES: [OpKind; 4] = [OpKind::Add, OpKind::Remove, OpKind::Expire, OpKin
 settings! {
     /// One rule of the section `policy`.
     struct PolicyRuleConfig, RULE_KEYS {
-        /// The operations that it refuses, at least one.
+        /// The operations that the rule rejects, at least one.
         refuse: Vec<OpKind> = field(|it| kinds(it, &OpKind::ALL));
-        /// Patterns of the keys that it applies to. Empty means all keys.
+        /// Patterns of the keys that the rule applies to. Empty means all keys.
         keys: Vec<String> = field(texts).or_default();
         /// Patterns of keys that are excluded.
         except_keys: Vec<String> = field(texts).or_default();
         /// Applies only to values longer than this, in bytes.
         value_over: Option<usize> = size(0, MAX_VALUE_BYTES as u64).optional();
-        /// The message for the client.
+        /// The error message that a rejected client gets.
         reason: Option<String> = field(|it| value_parsers::text(it).map(str::to_owned)).optional();
     }
 }
@@ -42,25 +42,25 @@ settings! {
 settings! {
     /// One webhook of the section `webhooks`.
     struct WebhookConfig, WEBHOOK_KEYS {
-        /// Unique among the webhooks. 1 to 64 characters of `[A-Za-z0-9._-]`, not only dots.
+        /// The unique name of the webhook. 1 to 64 characters of `[A-Za-z0-9._-]`, not only dots.
         name: String = field(name);
-        /// `http` or `https`, with a host and without a user.
+        /// Where changes are sent: an `http` or `https` URL with a host and without a user name.
         url: Uri = field(url);
         /// The file with the secret that signs requests.
         secret_file: PathBuf = field(value_parsers::path);
         /// The CA certificates to trust instead of those of the system.
         ca_file: Option<PathBuf> = field(value_parsers::path).optional();
-        /// Patterns of the keys that it applies to. Empty means all keys.
+        /// Patterns of the keys whose changes are sent. Empty means all keys.
         keys: Vec<String> = field(texts).or_default();
         /// Patterns of keys that are excluded.
         except_keys: Vec<String> = field(texts).or_default();
-        /// The operations that it applies to.
+        /// The kinds of operations that are sent.
         kinds: Vec<OpKind> = field(|it| kinds(it, &CHANGES)).or("add,remove,expire,increment");
         /// Whether values are sent.
         values: bool = switch().or("false");
         /// The timeout of one attempt.
         timeout: Duration = duration("100ms", "60s").or("5s");
-        /// The number of requests at a time.
+        /// The maximum number of requests in flight.
         parallel: usize = count(1, 64).or("4");
         /// How long the delivery of a change is retried.
         give_up_after: Duration = duration("1s", "720h").or("24h");
@@ -94,7 +94,7 @@ pub(super) fn webhooks(value: &Value) -> Result<Vec<WebhookConfig>, ValueError> 
     })
 }
 
-/// Reads one mapping or a list of them. `mistake` checks each, given those before it.
+/// Parses one mapping or a list of them. `mistake` validates each item against the items before it.
 fn section<T: TryFrom<Dict, Error = String>>(
     value: &Value,
     what: &str,
@@ -120,12 +120,12 @@ fn section<T: TryFrom<Dict, Error = String>>(
     Ok(all)
 }
 
-/// A field needs no description, because errors show the form of its whole section.
+/// A field of a section. It needs no description, because errors show the form of the whole section.
 fn field<T: std::fmt::Debug + 'static>(read: fn(&Value) -> Result<T, ValueError>) -> Setting<T> {
     Setting::new(Kind::Text, "", "", read)
 }
 
-/// One text or a list of them. Commas do not separate texts.
+/// Parses one string or a list of strings. Does not split at commas.
 fn texts(value: &Value) -> Result<Vec<String>, ValueError> {
     items(value).iter().map(|item| value_parsers::text(item).map(str::to_owned)).collect()
 }
@@ -139,7 +139,7 @@ fn kinds(value: &Value, known: &[OpKind]) -> Result<Vec<OpKind>, ValueError> {
     if kinds.is_empty() { Err("the list is empty".to_owned()) } else { Ok(kinds) }
 }
 
-/// A name that can also be the name of a directory.
+/// Parses the name of a webhook, which must also be valid as a directory name.
 fn name(value: &Value) -> Result<String, ValueError> {
     let name = value_parsers::cluster_name(value)?;
     if name.chars().all(|c| c == '.') {
@@ -148,7 +148,7 @@ fn name(value: &Value) -> Result<String, ValueError> {
     Ok(name)
 }
 
-/// Errors do not quote the URL, because for many services anybody who knows it can call the webhook.
+/// Parses the URL of a webhook. Errors do not quote it, because for many services the URL is the only secret.
 fn url(value: &Value) -> Result<Uri, ValueError> {
     let text = value_parsers::text(value)?;
     let url: Uri = text.parse().map_err(|_| "it is not a URL".to_owned())?;
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_may_say_as_little_as_what_it_refuses() {
+    fn rule_requires_only_refuse_field() {
         let rules = policy(&value("[{refuse: remove}]")).unwrap();
         let (refuse, keys, except_keys) = (vec![OpKind::Remove], Vec::new(), Vec::new());
         let least = PolicyRuleConfig { refuse, keys, except_keys, value_over: None, reason: None };
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_in_a_rule_is_refused_with_its_place() {
+    fn invalid_rule_error_names_rule_and_field() {
         for (yaml, says) in [
             ("refuse", "rule 1 is not a mapping"),
             ("[{refuse: add}, {keys: a}]", "rule 2 has no refuse"),
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_webhook_may_say_as_little_as_its_name_its_url_and_its_secret() {
+    fn webhook_requires_only_name_url_and_secret() {
         let least = "{name: s, url: 'http://[::1]:80/x?y', secret_file: f}";
         let webhook = webhooks(&value(least)).unwrap().remove(0);
         assert_eq!(webhook.url.host(), Some("[::1]"));
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_in_a_webhook_is_refused_without_its_url() {
+    fn invalid_webhook_error_does_not_leak_url() {
         let least = "name: s, url: 'http://h/token', secret_file: f";
         for (rest, says) in [
             ("outbox: yes please", "outbox"),

@@ -11,11 +11,11 @@ use figment::Figment;
 use figment::providers::Serialized;
 use figment::value::{Dict, Value};
 
-use super::config::{CONFIG, Config, KEYS};
-use super::effective::{Effective, SettingSource, Settings};
-use super::rules::{self, Mistake, Purpose};
-use super::setting::KeySpec;
-use super::{file, value_parsers};
+use crate::config::{CONFIG, Config, KEYS};
+use crate::effective::{Effective, SettingSource, Settings};
+use crate::rules::{Mistake, Purpose};
+use crate::setting::KeySpec;
+use crate::{file, rules, value_parsers};
 
 const RUST_LOG: &str = "RUST_LOG";
 
@@ -80,7 +80,7 @@ pub(super) fn merge(
 }
 
 impl Merged {
-    /// Checks a value, and puts it over the earlier ones of its key.
+    /// Validates a value, and lets it override the earlier values of its key.
     fn add(&mut self, key: &KeySpec, value: Value, source: SettingSource) {
         let Some(value) = present(value) else { return };
         let (place, expected) = (source.place(key.name), &key.expected);
@@ -121,8 +121,8 @@ impl Merged {
     }
 }
 
-/// What the environment and the flags set, lowest priority first. Only known variables are read, because orchestrators set others,
-/// such as `LALLY_PORT` for a service called `lally`.
+/// The values from the environment and the flags, lowest priority first. Only known variables are read, because
+/// orchestrators set others, such as `LALLY_PORT` for a service called `lally`.
 fn texts(
     flags: &[(&str, String)],
     env: &BTreeMap<String, String>,
@@ -152,8 +152,8 @@ fn known(name: &serde_yaml::Value) -> Result<&'static KeySpec, String> {
     })
 }
 
-/// `RUST_LOG` is shared with other programs, so it follows the rules of `tracing_subscriber`. There, a word that is
-/// not a level is a module whose messages are all logged. It is written out here, since `log_level` is stricter.
+/// Converts `RUST_LOG` to a `log_level` filter. `RUST_LOG` follows the rules of `tracing_subscriber`, where a word
+/// that is not a level names a module to log in full. `log_level` is stricter, so such a word gets `=trace`.
 fn rust_log(text: &str) -> String {
     let spelt_out = |part: &str| {
         let bare = !part.is_empty() && !part.contains('=') && !value_parsers::is_level(part);
@@ -188,10 +188,10 @@ fn present(value: Value) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::memory::default_max_memory;
     use super::*;
-    use crate::adapters::config::{ConfigInputs, Flags, Fsync, LogFormat, SeedAddr};
-    use crate::domain::QuorumSpec;
+    use crate::memory::default_max_memory;
+    use crate::{ConfigInputs, Flags, Fsync, LogFormat, SeedAddr};
+    use lally_domain::QuorumSpec;
     use std::time::Duration;
 
     const NON_EMPTY_KEYS: [&str; 7] = [
@@ -248,7 +248,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
 
         fn load(&self) -> Result<(Config, Settings), ConfigError> {
             let args: Vec<_> = self.args.iter().map(String::as_str).collect();
-            let inputs = ConfigInputs::new(Flags::parse(&args), self.env.clone());
+            let inputs = ConfigInputs::new(Flags::parse(&args).unwrap(), self.env.clone());
             ConfigInputs { default_file: self.path("lally.yml"), ..inputs }.load()
         }
 
@@ -269,7 +269,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn nothing_given_gives_the_defaults() {
+    fn empty_configuration_uses_defaults() {
         let config = layers().config();
         assert_eq!(layers().load().unwrap().1.file, None);
         assert!(!config.fresh && config.replay_log.is_none() && config.seed_node.is_empty());
@@ -298,7 +298,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn the_example_of_the_description_is_the_defaults() {
+    fn example_file_equals_defaults() {
         let layers = file(EXAMPLE);
         let (config, settings) = layers.load().unwrap();
         assert_eq!(settings.file, Some(layers.path("lally.yml")));
@@ -306,14 +306,14 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn a_file_without_settings_is_fine() {
+    fn empty_file_is_accepted() {
         for content in ["", "\n", "# nothing\n", "---\n", "{}"] {
             assert_eq!(file(content).config().http_port, 3_000);
         }
     }
 
     #[test]
-    fn the_command_line_wins_over_the_environment_over_the_file_over_the_defaults() {
+    fn precedence_is_flags_then_environment_then_file_then_defaults() {
         let layers = file("http_port: 1\n");
         assert_eq!(layers.config().http_port, 1);
         let layers = layers.env("LALLY_HTTP_PORT", "2");
@@ -322,7 +322,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn absent_in_every_spelling_leaves_the_layer_below() {
+    fn null_in_any_spelling_keeps_lower_layer_value() {
         for absent in ["None", "null", "~", "", "\"None\"", "\"~\""] {
             let is_refused = |name| absent.is_empty() && NON_EMPTY_KEYS.contains(&name);
             for key in KEYS.iter().filter(|key| !is_refused(key.name)) {
@@ -339,7 +339,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn what_keeps_strangers_out_is_not_left_blank() {
+    fn blank_security_settings_are_rejected() {
         for name in NON_EMPTY_KEYS {
             let key = KeySpec::find(name).unwrap();
             let says = [name, "it is empty", "expected", "None"];
@@ -463,7 +463,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn seeds_come_as_a_text_with_commas_a_list_or_several_flags() {
+    fn seeds_accept_commas_lists_and_repeated_flags() {
         let expected: Vec<SeedAddr> = [("127.0.0.1", 1), ("localhost", 2)]
             .map(|(host, port)| SeedAddr { host: host.to_owned(), port })
             .into();
@@ -479,7 +479,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn the_file_is_named_by_the_flag_then_by_the_variable_then_by_default() {
+    fn config_path_precedence_is_flag_then_variable_then_default() {
         let layers = file("http_port: 1\n");
         let (second, third) = (layers.path("2.yml"), layers.path("3.yml"));
         std::fs::write(&second, "http_port: 2\n").unwrap();
@@ -492,7 +492,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn a_named_file_that_does_not_exist_is_refused() {
+    fn missing_named_file_is_rejected() {
         let message = layers().args(&["--config", "/no/such.yml"]).refused();
         assert_says(&message, &["--config", "/no/such.yml", "does not exist", "YAML file"]);
         let message = layers().env("LALLY_CONFIG", "/no/such.yml").refused();
@@ -500,7 +500,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn a_file_that_is_no_mapping_of_text_is_refused() {
+    fn file_that_is_not_yaml_mapping_is_rejected() {
         let layers = layers();
         std::fs::create_dir(layers.path("lally.yml")).unwrap();
         assert_says(&layers.refused(), &["lally.yml", "is a directory"]);
@@ -520,7 +520,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn an_unknown_key_of_the_file_is_refused_with_the_nearest_one() {
+    fn unknown_key_is_rejected_with_suggestion() {
         let message = file("http_prot: 3000\n").refused();
         assert_says(
             &message,
@@ -538,7 +538,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn a_wrong_value_is_refused_with_its_place_its_key_and_the_form() {
+    fn invalid_value_error_names_source_key_and_expected_form() {
         for (key, wrong, form) in [
             ("fresh", "maybe", "true or false"),
             ("recover_from_peers", "seldom", "true or false"),
@@ -575,7 +575,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
             ("zone", "a/b", "1 to 64 characters"),
             ("replace_after", "1ms", "from 1s"),
             ("transfer_rate", "0", "from 1KiB"),
-            ("redis_reads", "near", "home or local"),
+            ("redis_reads", "near", "primary or local"),
             ("hooks", "webhook", "the known hooks are: audit"),
             ("anti_entropy_interval", "1ms", "10ms to 24h"),
             ("worker_threads", "0", "from 1 to 1024"),
@@ -607,7 +607,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn a_quorum_above_the_copies_is_refused() {
+    fn quorum_above_copies_is_rejected() {
         for key in ["read_quorum", "write_quorum"] {
             assert_says(&file(format!("copies: 2\n{key}: 3\n")).refused(), &[key, "copies"]);
             assert_eq!(file(format!("copies: 3\n{key}: 3\n")).config().copies, 3);
@@ -616,7 +616,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn types_count_in_the_file() {
+    fn wrong_yaml_type_is_rejected() {
         for wrong in [
             "http_port: \"3000\"",
             "http_port: 3000.0",
@@ -641,13 +641,13 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn a_mistake_in_the_file_is_refused_also_below_a_flag() {
+    fn invalid_file_value_is_rejected_even_if_overridden() {
         let layers = file("http_port: abc\n").args(&["--http-port", "1"]);
         assert_says(&layers.refused(), &["lally.yml", "http_port"]);
     }
 
     #[test]
-    fn two_equal_ports_are_refused_unless_both_are_free_to_choose() {
+    fn equal_ports_are_rejected_unless_zero() {
         let layers = file("http_port: 7\n").args(&["--grpc-port", "7"]);
         assert_says(&layers.refused(), &["lally.yml, key http_port", "--grpc-port", "both 7"]);
         let message = self::layers().args(&["--http-port", "50071"]).refused();
@@ -664,7 +664,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn a_seed_on_another_host_needs_a_bind_address_that_it_can_reach() {
+    fn remote_seed_requires_non_loopback_bind() {
         let seed = ["--seed-node", "10.0.0.1:50071"];
         let message = layers().args(&seed).refused();
         assert_says(&message, &["--bind", "10.0.0.1:50071", "127.0.0.1", "--seed-node"]);
@@ -678,7 +678,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn there_is_room_for_the_longest_body() {
+    fn max_pending_bytes_must_fit_largest_body() {
         let message = layers().args(&["--max-pending-bytes", "1MiB"]).refused();
         assert_says(&message, &["max-pending-bytes", "max_body_bytes", "longest body"]);
         let config = layers().args(&["--max-pending-bytes", "7MiB"]).config();
@@ -686,7 +686,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn a_body_holds_the_longest_value() {
+    fn max_body_bytes_must_fit_largest_value() {
         let config = layers().args(&["--max-value-bytes", "4MiB"]).config();
         assert_eq!(config.max_body_bytes, 28 << 20);
         let layers = layers().args(&["--max-value-bytes", "4MiB", "--max-body-bytes", "3MiB"]);
@@ -694,7 +694,7 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn rust_log_counts_below_our_own_variable_and_above_the_file() {
+    fn rust_log_overrides_file_but_not_lally_log_level() {
         let level = |layers: Layers| layers.config().log_level;
         let layers = || file("log_level: warn\n");
         assert_eq!(level(layers()), "warn");
@@ -708,12 +708,12 @@ write_quorum: 1 # Number of nodes required for a successful write operation
     }
 
     #[test]
-    fn a_flag_without_a_value_is_a_mistake_of_its_key() {
+    fn empty_flag_value_is_rejected() {
         assert_says(&layers().args(&["--data-dir="]).refused(), &["--data-dir", "path"]);
     }
 
     #[test]
-    fn the_example_of_the_reference_is_the_one_of_the_description() {
+    fn docs_contain_example_file() {
         assert!(include_str!("../../../docs/configuration.md").contains(EXAMPLE));
     }
 }

@@ -35,7 +35,7 @@ pub fn available_memory() -> Option<u64> {
     machine.into_iter().chain(groups).min()
 }
 
-/// A line looks like `MemTotal:       24597156 kB`.
+/// The total memory in bytes, from a line of `/proc/meminfo` such as `MemTotal:       24597156 kB`.
 fn machine_bytes(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_smallest_limit_on_the_way_to_the_root_counts() {
+    fn smallest_limit_of_cgroup_and_its_parents_applies() {
         let temp = tempfile::tempdir().unwrap();
         let root = temp.path();
         for (file, limit) in [
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_of_the_machine_is_found() {
+    fn total_memory_is_read_from_meminfo() {
         assert_eq!(machine_bytes("MemTotal:   2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
         assert_eq!(machine_bytes(""), None);
         assert!(available_memory() > Some(64 << 20));

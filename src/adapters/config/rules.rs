@@ -1,10 +1,10 @@
-//! The rules between settings.
+//! Validation rules that involve more than one setting.
 
 use std::net::IpAddr;
 
-use super::config::Config;
-use super::effective::{SettingSource, Settings};
-use super::forms::RedisPort;
+use crate::config::Config;
+use crate::effective::{SettingSource, Settings};
+use crate::forms::RedisPort;
 
 const HTTP_TLS: &[&str] = &["http_tls_cert", "http_tls_key"];
 const PEER_TLS: &[&str] = &["peer_tls_ca", "peer_tls_cert", "peer_tls_key"];
@@ -13,7 +13,7 @@ const PEER_TLS: &[&str] = &["peer_tls_ca", "peer_tls_cert", "peer_tls_key"];
 pub(super) struct Mistake {
     /// The keys with the mistake. Empty if it concerns the whole file or an unknown key.
     pub(super) keys: Vec<&'static str>,
-    /// Where it is, what is wrong, and what is expected.
+    /// The error message: where the mistake is, what is wrong, and what is expected.
     pub(super) text: String,
 }
 
@@ -111,7 +111,7 @@ pub(super) fn check(config: &Config, settings: &Settings, purpose: Purpose) -> V
     mistakes
 }
 
-/// The error for a node that other hosts can reach, if it lacks tokens or certificates.
+/// The error for a node that other hosts can reach, if it has no tokens or no certificates.
 fn open_to_all(config: &Config, place: &str) -> Option<Mistake> {
     let missing = match (&config.tokens, &config.peer_tls_ca) {
         (Some(_), Some(_)) => return None,

@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use figment::value::{Dict, Empty, Value};
 
-use super::value_parsers::{self, ValueError, in_range, parse_duration, quoted};
+use crate::value_parsers;
+use crate::value_parsers::{ValueError, in_range, parse_duration, quoted};
 
 /// Declares a struct that is extracted from a mapping, and the list of its keys. The comment of a field is its help. The text before
 /// a group of fields is their heading in the help.
@@ -54,13 +55,13 @@ pub(super) enum Kind {
     Text,
     /// Text. The flag can be repeated.
     List,
-    /// Mappings. They have neither a flag nor a variable.
+    /// A section of mappings in the file. It has no flag and no environment variable.
     Section,
 }
 
 type Read<T> = Box<dyn Fn(&Value) -> Result<T, ValueError> + Send + Sync>;
 
-/// What is known of a setting, whatever its type.
+/// The metadata of a setting, independent of its type.
 #[derive(Default)]
 pub(super) struct KeySpec {
     pub(super) name: &'static str,
@@ -69,7 +70,7 @@ pub(super) struct KeySpec {
     pub(super) heading: &'static str,
     pub(super) help: &'static str,
     pub(super) kind: Kind,
-    /// Stands for the value in the help.
+    /// The placeholder for the value in the help.
     pub(super) placeholder: &'static str,
     /// Completes "expected ..." in error messages.
     pub(super) expected: String,
@@ -91,7 +92,7 @@ impl KeySpec {
         format!("LALLY_{}", self.name.to_ascii_uppercase())
     }
 
-    /// The value that the text of a flag or a variable stands for.
+    /// Converts the text of a flag or an environment variable to a typed value.
     pub(super) fn typed(&self, text: &str) -> Value {
         match self.kind {
             Kind::Switch => text.parse::<bool>().map_or_else(|_| text.into(), Value::from),
@@ -100,13 +101,13 @@ impl KeySpec {
         }
     }
 
-    /// Its value if it is not set. Empty if there is no default.
+    /// The value of the setting when it is not set. Empty if there is no default.
     pub(super) fn default_value(&self, others: &Dict) -> Value {
         let fixed = self.default.map(|text| self.typed(text));
         fixed.or_else(|| self.derive?(others).map(Value::from)).unwrap_or(Empty::None.into())
     }
 
-    /// Checks a value. Equal values give the same text: `1GiB` is `1024MiB`.
+    /// Validates a value and returns its canonical text. Equal values give the same text: `1GiB` is `1024MiB`.
     pub(super) fn canonical(&self, value: &Value) -> Result<String, ValueError> {
         self.canonical.as_ref().map_or(Ok(String::new()), |read| read(value))
     }
@@ -123,7 +124,7 @@ impl<T: Debug + 'static> Setting<T> {
         Self { key, read: Box::new(read) }
     }
 
-    /// Sets the default, as it would be written behind the flag.
+    /// Sets the default, in the form that the flag accepts.
     pub(super) fn or(mut self, default: &'static str) -> Self {
         self.key.default = Some(default);
         self
@@ -135,7 +136,7 @@ impl<T: Debug + 'static> Setting<T> {
         self
     }
 
-    /// It is the default of its type if it is not set.
+    /// Uses the type's `Default` value if the setting is not set.
     pub(super) fn or_default(self) -> Self
     where
         T: Default,
@@ -154,13 +155,14 @@ impl<T: Debug + 'static> Setting<T> {
         Setting { key, read: Box::new(move |value| read(value).map(convert)) }
     }
 
-    /// A reload changes it for new requests and connections. Other settings need a restart.
+    /// Marks the setting as reloadable: a reload applies it to new requests and connections. Others need a restart.
     pub(super) fn live(mut self) -> Self {
         self.key.is_live = true;
         self
     }
 
-    /// An empty value is an error, so that a template with an empty variable does not open a node to everyone.
+    /// Marks a security setting. An empty value is then an error, so that a template with an empty variable does not
+    /// open a node to everyone.
     pub(super) fn restricts_access(mut self) -> Self {
         self.key.restricts_access = true;
         self
@@ -176,7 +178,7 @@ impl<T: Debug + 'static> Setting<T> {
         KeySpec { name, flag: name.replace('_', "-"), heading, help, canonical: Some(read), ..key }
     }
 
-    /// Reads it from a mapping. An error is the end of a sentence that begins with the name of the mapping.
+    /// Reads the setting from a mapping. An error is the end of a sentence that begins with the name of the mapping.
     pub(super) fn get(&self, name: &str, values: &Dict) -> Result<T, ValueError> {
         match values.get(name) {
             Some(value) => (self.read)(value).map_err(|wrong| format!(", {name}: {wrong}")),
@@ -215,7 +217,7 @@ pub(super) fn duration(min: &'static str, max: &'static str) -> Setting<Duration
     })
 }
 
-/// One of these words. `what` is what errors call it.
+/// A setting that accepts one of `words`. `what` describes it in error messages.
 pub(super) fn choice<T: Copy + Debug + Sync>(
     placeholder: &'static str,
     what: &'static str,

@@ -23,12 +23,12 @@ const MAX_LABEL_BYTES: usize = 63;
 /// What is wrong with a value.
 pub(crate) type ValueError = String;
 
-/// The gRPC address of a member through which a node joins.
+/// The gRPC address of a peer through which this node joins.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SeedAddr {
     /// An IPv4 address, an IPv6 address without brackets, or a DNS name.
     pub host: String,
-    /// Not 0.
+    /// The port. Never 0.
     pub port: u16,
 }
 
@@ -53,18 +53,18 @@ impl FromStr for SeedAddr {
 pub struct AdvertiseAddr {
     /// An IPv4 address, an IPv6 address without brackets, or a DNS name.
     pub host: String,
-    /// Not 0. `None` means the port that the gRPC server listens on.
+    /// The port. Never 0. `None` means the port that the gRPC server listens on.
     pub port: Option<u16>,
 }
 
 impl AdvertiseAddr {
-    /// `HOST:PORT`, with this port if none is configured.
+    /// Formats the address as `HOST:PORT`. Uses `bound` if no port is configured.
     pub fn with_port(&self, bound: u16) -> String {
         format!("{}:{}", Bracketed(&self.host), self.port.unwrap_or(bound))
     }
 }
 
-/// An IPv6 address needs brackets before a port.
+/// Displays a host so that a port can follow it: an IPv6 address gets brackets.
 struct Bracketed<'a>(&'a str);
 
 impl fmt::Display for Bracketed<'_> {
@@ -117,7 +117,7 @@ pub(crate) fn integer(value: &Value) -> Result<u64, ValueError> {
     })
 }
 
-/// Checks and converts what was read from `value`.
+/// Checks that `read` is within `min..=max`, and converts it. `value` is quoted in the error.
 pub(crate) fn in_range<T: PartialOrd, U: TryFrom<T>>(
     read: T,
     min: T,
@@ -136,7 +136,7 @@ pub(crate) fn duration(value: &Value) -> Result<Duration, ValueError> {
 /// Parses a duration on a command line, such as `250ms`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Returns a message if the text is not a valid duration.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     duration(&Value::from(text))
 }
@@ -168,12 +168,12 @@ pub(crate) fn path(value: &Value) -> Result<PathBuf, ValueError> {
     }
 }
 
-/// The items of a list. A single item does not need to be in one.
+/// The items of a list. Any other value is treated as a list of one item.
 pub(crate) fn items(value: &Value) -> &[Value] {
     value.as_array().unwrap_or(std::slice::from_ref(value))
 }
 
-/// Reads the items of a list, or of one text with commas. Leaves out duplicates.
+/// Parses the items of a list or of a comma-separated string. Drops duplicates.
 pub(crate) fn list_of<T: PartialEq>(
     value: &Value,
     read: impl Fn(&str) -> Result<T, ValueError>,
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_a_number_and_a_unit() {
+    fn durations_parse_as_number_and_unit() {
         for (text, ms) in [("500ms", 500), ("2s", 2_000), ("1m", 60_000), ("1 h", 3_600_000)] {
             assert_eq!(duration(&text.into()), Ok(Duration::from_millis(ms)));
         }
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn origins_are_as_browsers_write_them() {
+    fn origins_are_normalized_to_browser_form() {
         let read = |text: &str| origins(&text.into());
         for (text, expected) in [
             ("https://app.example.com", "https://app.example.com"),
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_bytes_or_a_number_and_a_unit() {
+    fn sizes_parse_as_bytes_or_number_and_unit() {
         for (text, bytes) in [("10B", 10), ("1KiB", 1_024), ("2 MiB", 2 << 20), ("1GiB", 1 << 30)] {
             assert_eq!(size(&text.into()), Ok(bytes));
         }
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_is_a_host_and_a_port() {
+    fn seed_requires_valid_host_and_port() {
         for (text, host, port) in [
             ("10.0.0.1:50071", "10.0.0.1", 50_071),
             ("[::1]:1", "::1", 1),
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_reads_back_as_it_is_shown() {
+    fn seed_round_trips() {
         for text in ["10.0.0.1:1", "[::1]:2", "host.example:3"] {
             assert_eq!(seed(text).map(|seed| seed.to_string()), Ok(text.to_owned()));
         }
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bind_address_is_one_of_a_host_or_a_wildcard() {
+    fn bind_address_must_be_unicast_ip_or_wildcard() {
         for text in ["127.0.0.1", "0.0.0.0", "::", "::1", "10.1.2.3"] {
             assert!(ip(&text.into()).is_ok(), "{text}");
         }
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_names_have_a_small_alphabet_and_a_bound() {
+    fn cluster_names_are_limited_in_characters_and_length() {
         for name in ["a", "Prod-1.eu_west", &"x".repeat(64)] {
             assert_eq!(cluster_name(&name.into()), Ok(name.to_owned()));
         }
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_level_is_not_taken_for_a_module() {
+    fn misspelt_log_level_is_rejected() {
         for filter in ["info", "WARN", "info,lally=debug", "lally::audit=off", "[span{a=1}]=trace"]
         {
             assert_eq!(log_filter(&filter.into()), Ok(filter.to_owned()));
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_quotes_little_of_a_long_value() {
+    fn long_value_is_truncated_in_messages() {
         assert!(quoted(&"é".repeat(1_000)).chars().count() < 80);
         assert_eq!(quoted("a\nb"), r#""a\nb""#);
     }

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::domain::Timestamp;
+use lally_domain::Timestamp;
 
 use super::DataDirError;
 
@@ -31,7 +31,7 @@ pub fn set_aside(path: &Path, now: Timestamp) -> Result<PathBuf, DataDirError> {
     Ok(aside)
 }
 
-/// The path followed by the time, and by a number if that name is taken.
+/// An unused backup name: the path followed by the time, and by a number if that name is taken.
 pub(super) fn free_name(path: &Path, now: Timestamp) -> Result<PathBuf, DataDirError> {
     let second = i64::try_from(now.as_nanos() / 1_000_000_000).unwrap_or(i64::MAX);
     let at = jiff::Timestamp::from_second(second).unwrap_or_default();
@@ -73,7 +73,7 @@ pub(super) fn names_in(dir: &Path) -> Result<Vec<String>, DataDirError> {
     names.map_err(|error| failed(dir, error))
 }
 
-/// Unlike [`Path::exists`], this fails if the path cannot be checked.
+/// Whether the path exists. Unlike [`Path::exists`], this fails if the path cannot be checked.
 pub(super) fn exists(path: &Path) -> Result<bool, DataDirError> {
     path.try_exists().map_err(|error| failed(path, error))
 }

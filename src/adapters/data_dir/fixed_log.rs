@@ -17,7 +17,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::domain::Timestamp;
+use lally_domain::Timestamp;
 
 use super::files::{exists, failed, free_name, remove_dir, sync_dir};
 use super::{DataDirError, INCOMPLETE};
@@ -38,7 +38,7 @@ fn is_mount_point(path: &Path) -> bool {
     is_mount_root(path).unwrap_or_else(|| own.is_some() && own != device(path.parent()))
 }
 
-/// `None` if the kernel does not say, as before Linux 5.8.
+/// Whether the path is the root of a mount. `None` if the kernel does not report it, as before Linux 5.8.
 #[cfg(target_os = "linux")]
 fn is_mount_root(path: &Path) -> Option<bool> {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
@@ -92,7 +92,7 @@ pub(super) fn finish(log: &Path) -> Result<(), DataDirError> {
     if exists(&arriving)? {
         move_files(&arriving, log)?;
     }
-    // First the file: without `arriving`, the new files would pass for the old ones.
+    // Removes the marker first: without `arriving`, the new files would be mistaken for the old ones.
     fs::remove_file(&begun).map_err(|error| failed(&begun, error))?;
     sync_dir(log)?;
     remove_dir(&arriving)
@@ -125,8 +125,8 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>, DataDirError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::DataDir;
     use super::*;
+    use crate::data_dir::DataDir;
 
     const NOW: Timestamp = Timestamp::from_nanos(1_795_519_800_000_000_000);
 
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_on_a_disk_of_its_own_stays_there_when_it_is_set_aside_or_replaced() {
+    fn linked_log_stays_on_its_disk_when_set_aside_or_replaced() {
         let temp = tempfile::tempdir().unwrap();
         let dir = linked(temp.path());
         let aside = dir.set_log_aside(NOW).unwrap().unwrap();
@@ -170,7 +170,7 @@ mod tests {
 
     /// Simulates a crash before each step.
     #[test]
-    fn a_replacement_that_was_interrupted_is_finished_at_the_next_start() {
+    fn interrupted_replacement_is_finished_at_next_start() {
         for moved_aside in 0..=2 {
             for moved_up in 0..=2 {
                 if moved_up > 0 && moved_aside < 2 {
@@ -203,7 +203,7 @@ mod tests {
 
     /// The new log is in place, and only the cleaning up is left.
     #[test]
-    fn a_replacement_that_is_complete_is_not_repeated() {
+    fn completed_replacement_is_not_repeated() {
         for is_marked in [true, false] {
             let temp = tempfile::tempdir().unwrap();
             drop(linked(temp.path()));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_whose_disk_is_not_mounted_is_refused() {
+    fn link_to_unmounted_disk_is_rejected() {
         let temp = tempfile::tempdir().unwrap();
         drop(linked(temp.path()));
         fs::rename(temp.path().join("disk"), temp.path().join("gone")).unwrap();
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_staged_log_whose_move_had_not_begun_is_given_up() {
+    fn staged_log_is_discarded_if_move_had_not_begun() {
         let temp = tempfile::tempdir().unwrap();
         drop(linked(temp.path()));
         let disk = temp.path().join("disk");

@@ -6,35 +6,33 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use parking_lot::Mutex;
-
-use crate::ports::{
+use lally_ports::{
     BackupStream, Compacted, LogError, LogRecord, LogStats, OpLog, ReplayVisitor, Replayed,
     SnapshotSource,
 };
+use parking_lot::Mutex;
 
-use super::append::fsync_policy::SyncSchedule;
-use super::append::queue::QueueLimits;
-use super::append::rotation::{Position, PreviousSegments, SegmentDir, SegmentStart, Segments};
-use super::append::writer::Writer;
-use super::files::disk::free_bytes;
-use super::files::files::{CreateError, LogFiles, create_dir, failed};
-use super::options::AofOptions;
-use super::read::device::evict_cached_pages;
-use super::read::owner::read_own;
-use super::read::parallel_replay::ParallelReplay;
-use super::read::tail::truncate_after_last_record;
-use super::snapshot::background::run_in_background;
-use super::snapshot::backup::OpenLog;
-use super::snapshot::compaction::{draft_snapshot, remove_superseded};
+use crate::append::fsync_policy::SyncSchedule;
+use crate::append::queue::QueueLimits;
+use crate::append::rotation::{Position, PreviousSegments, SegmentDir, SegmentStart, Segments};
+use crate::append::writer::Writer;
+use crate::files::files::{CreateError, LogFiles, create_dir, failed};
+use crate::options::AofOptions;
+use crate::read::device::evict_cached_pages;
+use crate::read::owner::read_own;
+use crate::read::parallel_replay::ParallelReplay;
+use crate::read::tail::truncate_after_last_record;
+use crate::snapshot::background::run_in_background;
+use crate::snapshot::backup::OpenLog;
+use crate::snapshot::compaction::{draft_snapshot, remove_superseded};
 
 /// How long closing the log waits for a running compaction to stop.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A log in a directory.
+/// An append-only log, stored as files in a directory.
 pub struct FileAof {
     options: AofOptions,
-    /// Set by the replay.
+    /// Appends to the log. Set once the replay has finished.
     writer: OnceLock<Writer>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
     /// Held by the running compaction until its thread has ended.
@@ -52,19 +50,6 @@ impl FileAof {
         create_dir(&options.dir)?;
         let (writer, thread, compacting) = (OnceLock::new(), Arc::default(), Arc::default());
         Ok(Self { options, writer, thread, compacting, closing: Arc::default() })
-    }
-
-    /// Free space on the disk of the log, in bytes. `None` if the file system does not report it.
-    pub fn free_bytes(&self) -> Option<u64> {
-        free_bytes(&self.options.dir)
-    }
-
-    /// Waits until the log has failed. The node must end then. Cancel safe.
-    pub async fn wait_failed(&self) -> LogError {
-        match self.writer.get() {
-            Some(writer) => writer.failed().await,
-            None => std::future::pending().await,
-        }
     }
 
     fn start_writer(&self, recovered_log: RecoveredLog) -> Result<(), LogError> {
@@ -103,6 +88,13 @@ impl OpLog for FileAof {
         }
     }
 
+    async fn wait_failed(&self) -> LogError {
+        match self.writer.get() {
+            Some(writer) => writer.failed().await,
+            None => std::future::pending().await,
+        }
+    }
+
     fn stats(&self) -> LogStats {
         self.writer.get().map(Writer::stats).unwrap_or_default()
     }
@@ -124,8 +116,8 @@ impl OpLog for FileAof {
         let writing = move || {
             let _alone = alone;
             let draft = draft_snapshot(&dir, at, marks, entries.as_mut(), &stop)?;
-            if shared.state().marks.horizon() < marks.horizon() {
-                // It was cancelled meanwhile, and does not apply to all of these entries.
+            if shared.state().marks.gc_watermark() < marks.gc_watermark() {
+                // The GC watermark was cancelled in the meantime, and does not apply to all of these entries.
                 return Err(LogError::Overloaded);
             }
             shared.force()?;
@@ -134,8 +126,8 @@ impl OpLog for FileAof {
             }
             let snapshot = draft.publish().map_err(|unmade| match unmade {
                 CreateError::NotCreated(error) => error,
-                // A power cut may take the snapshot's name away again. The next compaction would remove the files
-                // that are needed then.
+                // A power cut may undo the rename of the snapshot. The next compaction would remove the files that are
+                // needed in that case.
                 CreateError::NotSynced(error) => {
                     shared.fail(&error);
                     error

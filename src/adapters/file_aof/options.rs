@@ -1,12 +1,12 @@
-//! `AofOptions`: where a log is, whose it is, and how it is written.
+//! `AofOptions`: the directory of a log, its owner, and how it is written.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::domain::NodeId;
+use lally_domain::NodeId;
 
-use super::append::fsync_policy::FsyncPolicy;
-use super::append::rotation::SegmentDir;
+use crate::append::fsync_policy::FsyncPolicy;
+use crate::append::rotation::SegmentDir;
 
 /// Maximum size of the queue, in bytes.
 pub const DEFAULT_QUEUE_BYTES: usize = 64 << 20;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::ports::{Effect, Hook, Operation};
+use lally_ports::{Effect, Hook, Operation};
 
 /// The names of the hooks that [`known`] finds.
 pub const NAMES: &[&str] = &[AUDIT];
@@ -54,10 +54,10 @@ const fn effect_name(effect: Effect) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{Key, NodeId, Timestamp, Value, Version};
-    use crate::log_lines::logged_as_json;
-    use crate::ports::{OpKind, Origin};
     use futures_util::FutureExt;
+    use lally_domain::{Key, NodeId, Timestamp, Value, Version};
+    use lally_ports::log_lines::logged_as_json;
+    use lally_ports::{OpKind, Origin};
 
     fn line(operation: &Operation, effect: Effect) -> String {
         let text = logged_as_json(async { AuditHook.after(operation, effect) });
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_is_one_line_without_its_value() {
+    fn operation_is_logged_as_one_line_without_value() {
         let version = Version::new(Timestamp::from_nanos(123), NodeId::new(10));
         let text = line(&operation(Some(version)), Effect::Applied);
         assert_eq!(text.lines().count(), 1);
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_has_no_version() {
+    fn read_is_logged_without_version() {
         let text = line(&operation(None), Effect::NotFound);
         let event: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(event["fields"]["effect"], "not_found");
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn every_listed_hook_is_known_by_its_name() {
+    fn every_listed_hook_is_found_by_name() {
         for name in NAMES {
             assert_eq!(known(name).map(|hook| hook.name()), Some(*name));
         }

@@ -3,8 +3,8 @@
 //! The rules apply to the clients of this node. Entries from other nodes are not checked, because replicas would differ
 //! otherwise. So every node needs the same rules.
 
-use crate::domain::Policy;
-use crate::ports::{Hook, OpKind, Origin};
+use lally_domain::Policy;
+use lally_ports::{Hook, OpKind, Origin};
 
 /// Refuses every operation that matches one of these rules.
 #[derive(Debug, Clone)]

@@ -6,28 +6,43 @@
 use axum::http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
 
-use super::json::render::ResponseBody;
-use super::request::headers::find_header;
+use crate::json::render::ResponseBody;
+use crate::request::headers::find_header;
 
 const PAGE: &str = "/console";
 
-/// Path, media type and content.
-const FILES: [(&str, &str, &[u8]); 4] = [
-    (PAGE, "text/html; charset=utf-8", include_bytes!("../../../console/dist/index.html")),
-    (
-        "/console/console.js",
-        "text/javascript; charset=utf-8",
-        include_bytes!("../../../console/dist/console.js"),
-    ),
-    (
-        "/console/console.css",
-        "text/css; charset=utf-8",
-        include_bytes!("../../../console/dist/console.css"),
-    ),
-    ("/console/icon.svg", "image/svg+xml", include_bytes!("../../../console/dist/icon.svg")),
+/// A file of the console.
+struct Asset {
+    path: &'static str,
+    media_type: &'static str,
+    content: &'static [u8],
+}
+
+const FILES: [Asset; 4] = [
+    Asset {
+        path: PAGE,
+        media_type: "text/html; charset=utf-8",
+        content: include_bytes!("assets/index.html"),
+    },
+    Asset {
+        path: "/console/console.js",
+        media_type: "text/javascript; charset=utf-8",
+        content: include_bytes!("assets/console.js"),
+    },
+    Asset {
+        path: "/console/console.css",
+        media_type: "text/css; charset=utf-8",
+        content: include_bytes!("assets/console.css"),
+    },
+    Asset {
+        path: "/console/icon.svg",
+        media_type: "image/svg+xml",
+        content: include_bytes!("assets/icon.svg"),
+    },
 ];
 
-/// What a page may do: load these files and call this node, and nothing else. No other site may show it in a frame.
+/// The security headers of the console. The page may only load these files and call this node. No other site may
+/// show it in a frame.
 const HEADERS: [(HeaderName, &str); 6] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -43,7 +58,7 @@ const HEADERS: [(HeaderName, &str); 6] = [
 ];
 
 /// The response to a request for the console, or for `/` from a browser. `None` if it is for something else.
-pub(crate) fn answer<B>(request: &Request<B>) -> Option<Response<ResponseBody>> {
+pub(crate) fn respond<B>(request: &Request<B>) -> Option<Response<ResponseBody>> {
     let path = request.uri().path();
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return None;
@@ -54,7 +69,7 @@ pub(crate) fn answer<B>(request: &Request<B>) -> Option<Response<ResponseBody>> 
         response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(PAGE));
         return Some(response);
     }
-    let (_, media_type, content) = FILES.iter().find(|(known, ..)| *known == path)?;
+    let Asset { media_type, content, .. } = FILES.iter().find(|file| file.path == path)?;
     let mut response = Response::new(ResponseBody::from(Bytes::from_static(content)));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
@@ -64,7 +79,7 @@ pub(crate) fn answer<B>(request: &Request<B>) -> Option<Response<ResponseBody>> 
     Some(response)
 }
 
-/// Browsers ask for HTML. Programs do not, and get the same answer as for any unknown path.
+/// Whether the request accepts HTML, as those of browsers do. Other clients get the response for an unknown path.
 fn wants_page<B>(request: &Request<B>) -> bool {
     let accepted = find_header(request.headers(), &header::ACCEPT);
     accepted.and_then(|value| value.to_str().ok()).is_some_and(|value| value.contains("text/html"))
@@ -76,11 +91,11 @@ mod tests {
 
     fn get(path: &str, accept: &str) -> Option<Response<ResponseBody>> {
         let request = Request::get(path).header(header::ACCEPT, accept).body(()).unwrap();
-        answer(&request)
+        respond(&request)
     }
 
     #[test]
-    fn browsers_are_sent_to_the_console_and_programs_are_not() {
+    fn root_redirects_only_browsers_to_console() {
         let sent = get("/", "text/html,application/xhtml+xml,*/*;q=0.8").unwrap();
         assert_eq!(
             (sent.status(), sent.headers()[header::LOCATION].to_str().unwrap()),
@@ -89,18 +104,18 @@ mod tests {
         assert!(get("/", "*/*").is_none());
         assert!(get("/console/nothing", "text/html").is_none());
         let posted = Request::post(PAGE).body(()).unwrap();
-        assert!(answer(&posted).is_none());
+        assert!(respond(&posted).is_none());
     }
 
     #[test]
-    fn the_page_names_only_files_that_are_there() {
-        let page = std::str::from_utf8(FILES[0].2).unwrap();
+    fn page_references_only_existing_files() {
+        let page = std::str::from_utf8(FILES[0].content).unwrap();
         for name in ["/console/icon.svg", "/console/console.css", "/console/console.js"] {
             assert!(page.contains(&format!("\"{name}\"")), "{name}");
             let file = get(name, "*/*").unwrap();
             assert!(file.headers().contains_key(header::CONTENT_SECURITY_POLICY));
         }
-        let size: usize = FILES.iter().map(|(.., content)| content.len()).sum();
+        let size: usize = FILES.iter().map(|file| file.content.len()).sum();
         assert!(size < 150 * 1_024, "{size}");
     }
 }

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::domain::Timestamp;
-use crate::ports::Clock;
+use lally_domain::Timestamp;
+use lally_ports::Clock;
 
 /// A clock that only moves when it is set.
 #[derive(Debug)]

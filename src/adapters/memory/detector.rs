@@ -1,19 +1,18 @@
 //! `TrustingDetector`: the failure detector of a cluster within one process.
 //!
-//! It reports every member as alive that it is told to watch. Tests can report anything else with
+//! It reports every node that it watches as alive. Tests can report any other state with
 //! [`TrustingDetector::report`].
 
 use async_trait::async_trait;
+use lally_domain::{Liveness, NodeInfo};
+use lally_ports::{FailureDetector, LivenessChange};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-
-use crate::domain::{Liveness, Member};
-use crate::ports::{FailureDetector, LivenessChange};
 
 /// How many changes can wait. Further ones are dropped, as by a busy detector.
 const QUEUE_LENGTH: usize = 1_024;
 
-/// Reports what it is told to.
+/// A failure detector that reports watched nodes as alive, and otherwise only what tests make it report.
 pub struct TrustingDetector {
     /// Removed by [`leave`](FailureDetector::leave), which ends the stream of changes.
     sender: Mutex<Option<mpsc::Sender<LivenessChange>>>,
@@ -21,19 +20,19 @@ pub struct TrustingDetector {
 }
 
 impl TrustingDetector {
-    /// A detector that watches no members yet.
+    /// A detector that watches no nodes yet.
     pub fn new() -> Self {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let (sender, changes) = (Mutex::new(Some(sender)), tokio::sync::Mutex::new(receiver));
         Self { sender, changes }
     }
 
-    /// Reports the liveness of a member.
-    pub fn report(&self, member: &Member, liveness: Liveness) {
+    /// Reports the liveness of a node.
+    pub fn report(&self, node: &NodeInfo, liveness: Liveness) {
         let change = LivenessChange {
-            id: member.id,
-            generation: member.generation,
-            grpc_addr: member.grpc_addr.clone(),
+            id: node.id,
+            generation: node.generation,
+            grpc_addr: node.grpc_addr.clone(),
             liveness,
         };
         let sender = self.sender.lock();
@@ -51,13 +50,13 @@ impl Default for TrustingDetector {
 
 #[async_trait]
 impl FailureDetector for TrustingDetector {
-    fn watch(&self, member: &Member) {
-        self.report(member, Liveness::Alive);
+    fn watch(&self, node: &NodeInfo) {
+        self.report(node, Liveness::Alive);
     }
 
-    fn unwatch(&self, _member: &Member) {}
+    fn unwatch(&self, _member: &NodeInfo) {}
 
-    fn reannounce(&self, _me: &Member) {}
+    fn reannounce(&self, _me: &NodeInfo) {}
 
     fn receive(&self, _packet: &[u8]) {}
 

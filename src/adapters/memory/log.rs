@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use parking_lot::Mutex;
-
-use crate::ports::{
+use lally_ports::{
     Compacted, LogError, LogRecord, LogStats, OpLog, ReplayVisitor, Replayed, SnapshotSource,
 };
+use parking_lot::Mutex;
 
 /// A log in memory. Its records can outlive it: [`reopen`](Self::reopen) simulates a restart.
 #[derive(Debug, Default)]
 pub struct MemoryLog {
     disk: Arc<Mutex<Disk>>,
-    life: Mutex<Life>,
+    session: Mutex<Session>,
 }
 
 #[derive(Debug, Default)]
@@ -23,7 +22,7 @@ struct Disk {
 }
 
 #[derive(Debug, Default)]
-struct Life {
+struct Session {
     replayed: bool,
     appended: u64,
     ended: Option<LogError>,
@@ -34,12 +33,12 @@ impl MemoryLog {
     /// The log after a restart, with the same records.
     #[must_use]
     pub fn reopen(&self) -> Self {
-        Self { disk: Arc::clone(&self.disk), life: Mutex::default() }
+        Self { disk: Arc::clone(&self.disk), session: Mutex::default() }
     }
 
     /// Makes every append fail with this error from now on.
     pub fn fail(&self, error: LogError) {
-        self.life.lock().ended = Some(error);
+        self.session.lock().ended = Some(error);
     }
 
     /// Simulates a full disk. Values are refused, removals are still accepted.
@@ -64,9 +63,10 @@ impl MemoryLog {
         }
         let mut disk = self.disk.lock();
         let since = disk.records.split_off(before);
-        // Only the highest clock bound and the highest horizon matter.
-        let is_mark =
-            |record: &LogRecord| matches!(record, LogRecord::ClockBound(_) | LogRecord::Horizon(_));
+        // Only the highest clock bound and the highest GC watermark matter.
+        let is_mark = |record: &LogRecord| {
+            matches!(record, LogRecord::ClockBound(_) | LogRecord::GcWatermark(_))
+        };
         disk.records.retain(is_mark);
         disk.records.extend(snapshot);
         let records = disk.records.len() as u64;
@@ -78,7 +78,7 @@ impl MemoryLog {
 #[async_trait]
 impl OpLog for MemoryLog {
     async fn replay(&self, mut visitor: Box<dyn ReplayVisitor>) -> Result<Replayed, LogError> {
-        self.life.lock().replayed = true;
+        self.session.lock().replayed = true;
         let records = self.disk.lock().records.clone();
         let replayed = Replayed { records: records.len() as u64, ..Replayed::default() };
         for record in records {
@@ -88,42 +88,42 @@ impl OpLog for MemoryLog {
     }
 
     async fn append(&self, records: &[LogRecord]) -> Result<(), LogError> {
-        let mut life = self.life.lock();
-        if let Some(error) = &life.ended {
+        let mut session = self.session.lock();
+        if let Some(error) = &session.ended {
             return Err(error.clone());
         }
-        if !life.replayed {
+        if !session.replayed {
             return Err(LogError::Failed("append before replay".into()));
         }
         let mut disk = self.disk.lock();
         if disk.is_full && records.iter().any(LogRecord::holds_value) {
             return Err(LogError::DiskFull);
         }
-        life.appended += records.len() as u64;
+        session.appended += records.len() as u64;
         disk.records.extend_from_slice(records);
         Ok(())
     }
 
     async fn compact(&self, source: Box<dyn SnapshotSource>) -> Result<Compacted, LogError> {
         {
-            let mut life = self.life.lock();
-            if let Some(error) = &life.ended {
+            let mut session = self.session.lock();
+            if let Some(error) = &session.ended {
                 return Err(error.clone());
             }
-            if !life.replayed {
+            if !session.replayed {
                 return Err(LogError::Failed("compaction before replay".into()));
             }
-            if std::mem::replace(&mut life.compacting, true) {
+            if std::mem::replace(&mut session.compacting, true) {
                 return Err(LogError::Overloaded);
             }
         }
         let compacted = self.compact_alone(source).await;
-        self.life.lock().compacting = false;
+        self.session.lock().compacting = false;
         compacted
     }
 
     fn stats(&self) -> LogStats {
-        let (appended, is_full) = (self.life.lock().appended, self.disk.lock().is_full);
+        let (appended, is_full) = (self.session.lock().appended, self.disk.lock().is_full);
         LogStats { appended, is_full, ..LogStats::default() }
     }
 
@@ -132,7 +132,7 @@ impl OpLog for MemoryLog {
     }
 
     async fn close(&self) -> Result<(), LogError> {
-        self.life.lock().ended.get_or_insert(LogError::Closed);
+        self.session.lock().ended.get_or_insert(LogError::Closed);
         Ok(())
     }
 }

@@ -1,9 +1,8 @@
 //! `MemoryMetadata`: metadata in memory.
 
 use async_trait::async_trait;
+use lally_ports::{MetadataError, MetadataStore, NodeMetadata};
 use parking_lot::Mutex;
-
-use crate::ports::{MetadataError, MetadataStore, NodeMetadata};
 
 /// Holds the last saved metadata.
 #[derive(Debug, Default)]

@@ -1,10 +1,9 @@
 //! `MemoryQuarantine`: a quarantine in memory.
 
 use async_trait::async_trait;
+use lally_domain::{KeyedEntry, Timestamp};
+use lally_ports::{Quarantine, QuarantineError};
 use parking_lot::Mutex;
-
-use crate::domain::{KeyedEntry, Timestamp};
-use crate::ports::{Quarantine, QuarantineError};
 
 /// A quarantine in memory.
 #[derive(Debug, Default)]

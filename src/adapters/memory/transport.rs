@@ -10,23 +10,22 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
-use tokio::time::Instant;
-
-use crate::domain::{
+use lally_domain::{
     BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, NodeId, ReadTarget,
     Summary,
 };
-use crate::ports::{
+use lally_ports::{
     Announcement, ApplyContext, ApplyError, Caller, Certification, EntryChunk, EntryStream,
     HandshakeError, Origin, Packet, Peer, PeerCall, PeerError, PeerStats, PeerTransport,
     ReplicaApi, WriteReply,
 };
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// The timeout for the beginning of a stream.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many packets may be on their way from one node to another.
+/// How many packets may be in flight from one node to another.
 const MAX_PACKETS: usize = 65_536;
 
 /// The nodes of one process, by address. All clones are the same network.
@@ -43,7 +42,7 @@ struct Topology {
     chunk_time: Duration,
     /// The delay of each call.
     latency: Duration,
-    /// So many of the next answers to a new horizon are lost.
+    /// How many of the next replies to a GC watermark proposal are dropped.
     lost_fences: usize,
 }
 
@@ -105,7 +104,7 @@ impl MemoryNetwork {
         self.0.lock().latency = latency;
     }
 
-    /// Loses the answers to the next requests for a new horizon. The requests take effect.
+    /// Drops the replies to the next `count` GC watermark proposals. The proposals still take effect.
     pub fn lose_fence_answers(&self, count: usize) {
         self.0.lock().lost_fences = count;
     }
@@ -123,12 +122,17 @@ struct MemoryTransport {
     network: MemoryNetwork,
     from: String,
     cluster: String,
-    /// The packets on their way to each address, and when they arrive. An entry exists while a task delivers them.
-    packets: Arc<Mutex<BTreeMap<String, VecDeque<Travelling>>>>,
+    /// The packets in flight to each address. An entry exists while a task delivers them.
+    packets: Arc<Mutex<BTreeMap<String, VecDeque<InFlight>>>>,
 }
 
-/// A packet, its receiver, and when it arrives.
-type Travelling = (NodeId, Packet, Instant);
+/// A packet in flight.
+struct InFlight {
+    receiver: NodeId,
+    packet: Packet,
+    /// When it arrives.
+    due: Instant,
+}
 
 impl MemoryTransport {
     /// The node at an address. Times out if the connection is cut off.
@@ -145,7 +149,7 @@ impl MemoryTransport {
         node.ok_or_else(|| PeerError::Unreachable(format!("nothing listens at {addr}")))
     }
 
-    /// The expected node, which must belong to the same cluster.
+    /// Connects to a peer. Fails if the node at its address has another id or belongs to another cluster.
     async fn reach_peer(
         &self,
         peer: &Peer,
@@ -162,7 +166,7 @@ impl MemoryTransport {
         Ok(node.replica)
     }
 
-    /// The calling node, if others can reach it too.
+    /// Identifies this node as the caller. The id is only set if this node is attached to the network.
     fn caller(&self) -> Caller {
         let node = self.network.0.lock().nodes.get(&self.from).map(|node| node.id);
         Caller { node, ..Caller::default() }
@@ -181,7 +185,7 @@ impl MemoryTransport {
     /// Delivers the packets to an address in order, until there are none.
     async fn deliver(self, addr: String) {
         loop {
-            let (id, packet, due) = {
+            let InFlight { receiver: id, packet, due } = {
                 let mut all = self.packets.lock();
                 let Some(next) = all.get_mut(&addr).and_then(VecDeque::pop_front) else {
                     all.remove(&addr);
@@ -232,8 +236,7 @@ impl PeerTransport for MemoryTransport {
         call: PeerCall,
     ) -> Result<KeyState, PeerError> {
         let replica = self.reach_peer(peer, call.timeout).await?;
-        let copy =
-            replica.read(&target, Caller { tenure: call.tenure, ..self.caller() }, call.trace);
+        let copy = replica.read(&target, Caller { epoch: call.epoch, ..self.caller() }, call.trace);
         copy.map_err(|refused| PeerError::Rejected(refused.to_string()))
     }
 
@@ -250,7 +253,7 @@ impl PeerTransport for MemoryTransport {
                 VecDeque::new()
             });
             if queue.len() < MAX_PACKETS {
-                queue.push_back((peer.id, packet.clone(), due));
+                queue.push_back(InFlight { receiver: peer.id, packet: packet.clone(), due });
             } else {
                 full.push(peer.id);
             }
@@ -329,7 +332,7 @@ impl PeerTransport for MemoryTransport {
     async fn fetch(&self, peer: &Peer, keys: Vec<Key>) -> Result<Box<dyn EntryStream>, PeerError> {
         let replica = self.reach_peer(peer, PULL_TIMEOUT).await?;
         let entries = replica.fetch(keys);
-        Ok(self.stream(peer, replica, Entries::GoOn(entries)))
+        Ok(self.stream(peer, replica, Entries::Streaming(entries)))
     }
 
     async fn push(
@@ -383,10 +386,10 @@ struct Pulled<T> {
     entries: Entries<T>,
 }
 
-/// The other node searches for its entries before it sends the first one.
+/// The state of a stream of entries. The sending node searches for its entries before it sends the first one.
 enum Entries<T> {
     Begin(BoxFuture<'static, Box<dyn EntryStream<T>>>),
-    GoOn(Box<dyn EntryStream<T>>),
+    Streaming(Box<dyn EntryStream<T>>),
     End,
 }
 
@@ -395,9 +398,9 @@ impl<T: Send + 'static> EntryStream<T> for Pulled<T> {
     async fn next(&mut self) -> Option<Result<EntryChunk<T>, PeerError>> {
         if let Entries::Begin(beginning) = &mut self.entries {
             let entries = beginning.as_mut().await;
-            self.entries = Entries::GoOn(entries);
+            self.entries = Entries::Streaming(entries);
         }
-        let Entries::GoOn(entries) = &mut self.entries else { return None };
+        let Entries::Streaming(entries) = &mut self.entries else { return None };
         let chunk_time = self.way.network.0.lock().chunk_time;
         if chunk_time > Duration::ZERO {
             tokio::time::sleep(chunk_time).await;

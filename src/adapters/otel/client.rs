@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-
-use crate::domain::layout::{Layout, ShardId};
-use crate::domain::{Access, Forgotten, Home, InternalKey, Key, KeyPage, NodeId, StopRisk, Value};
-use crate::ports::{
-    Answer, BackupStream, ChangeStream, ChangeWaiter, ClientApi, ClientError, ClusterStatus,
-    Compacted, ExpiryCondition, FailoverError, ForgetError, KeyCopy, LayoutApi, Listing, LogLevel,
-    MemberListing, MemberPage, NoLogLevel, NodeStats, Program, ProgramAnswer, RequestOptions,
-    Snapshot, Verdict, Watch,
+use lally_domain::layout::{Layout, ShardId};
+use lally_domain::{
+    Access, Forgotten, InternalKey, Key, KeyPage, NodeId, Primary, StopRisk, Value,
+};
+use lally_ports::{
+    AdminApi, Answer, BackupStream, BatchResponse, ChangeStream, ChangeWaiter, ClientApi,
+    ClientError, ClusterApi, ClusterStatus, CommandBatch, Compacted, DataApi, ExpiryCondition,
+    FailoverError, ForgetError, KeyCopy, LayoutApi, Listing, LogLevel, MemberListing, MemberPage,
+    NoLogLevel, NodeStats, RequestOptions, Snapshot, Verdict, Watch,
 };
 
 use super::spans::{Spans, Work};
@@ -55,7 +56,7 @@ fn end(work: Option<Work>, outcome: Result<Answer, ClientError>) -> Result<Answe
 }
 
 #[async_trait]
-impl ClientApi for TracedClient {
+impl DataApi for TracedClient {
     async fn get(&self, key: Key, options: RequestOptions) -> Result<Answer, ClientError> {
         let (work, options) = self.begin("get", options);
         end(work, self.api.get(key, options).await)
@@ -69,6 +70,17 @@ impl ClientApi for TracedClient {
     ) -> Result<Answer, ClientError> {
         let (work, options) = self.begin("add", options);
         end(work, self.api.add(key, value, options).await)
+    }
+
+    async fn expire(
+        &self,
+        key: Key,
+        ttl: Option<Duration>,
+        condition: ExpiryCondition,
+        options: RequestOptions,
+    ) -> Result<Answer, ClientError> {
+        let (work, options) = self.begin("expire", options);
+        end(work, self.api.expire(key, ttl, condition, options).await)
     }
 
     async fn increment(
@@ -89,17 +101,6 @@ impl ClientApi for TracedClient {
         self.api.members(page, options).await
     }
 
-    async fn expire(
-        &self,
-        key: Key,
-        ttl: Option<Duration>,
-        condition: ExpiryCondition,
-        options: RequestOptions,
-    ) -> Result<Answer, ClientError> {
-        let (work, options) = self.begin("expire", options);
-        end(work, self.api.expire(key, ttl, condition, options).await)
-    }
-
     async fn remove(&self, key: Key, options: RequestOptions) -> Result<Answer, ClientError> {
         let (work, options) = self.begin("remove", options);
         end(work, self.api.remove(key, options).await)
@@ -109,79 +110,35 @@ impl ClientApi for TracedClient {
         self.api.list(listing).await
     }
 
+    async fn count(&self, prefix: Vec<u8>) -> Result<u64, ClientError> {
+        self.api.count(prefix).await
+    }
+
+    async fn usage(
+        &self,
+        scan: lally_domain::UsageScan,
+    ) -> Result<lally_domain::UsagePage, ClientError> {
+        self.api.usage(scan).await
+    }
+
     async fn run(
         &self,
-        program: Arc<dyn Program>,
+        batch: Arc<dyn CommandBatch>,
         options: RequestOptions,
-    ) -> Result<ProgramAnswer, ClientError> {
-        self.api.run(program, options).await
+    ) -> Result<BatchResponse, ClientError> {
+        self.api.run(batch, options).await
     }
 
     async fn import(
         &self,
         steps: Bytes,
         access: Access,
-    ) -> Result<Option<ProgramAnswer>, ClientError> {
+    ) -> Result<Option<BatchResponse>, ClientError> {
         self.api.import(steps, access).await
-    }
-
-    async fn usage(
-        &self,
-        scan: crate::domain::UsageScan,
-    ) -> Result<crate::domain::UsagePage, ClientError> {
-        self.api.usage(scan).await
-    }
-
-    async fn count(&self, prefix: Vec<u8>) -> Result<u64, ClientError> {
-        self.api.count(prefix).await
-    }
-
-    async fn snapshot_for_backup(&self) -> Result<Snapshot, ClientError> {
-        self.api.snapshot_for_backup().await
     }
 
     async fn snapshot(&self, prefix: Vec<u8>) -> Result<Snapshot, ClientError> {
         self.api.snapshot(prefix).await
-    }
-
-    fn home(&self) -> Option<Home> {
-        self.api.home()
-    }
-
-    fn layout(&self) -> Arc<Layout> {
-        self.api.layout()
-    }
-
-    fn home_of(&self, shard: ShardId) -> Option<NodeId> {
-        self.api.home_of(shard)
-    }
-
-    fn layout_api(&self) -> Arc<dyn LayoutApi> {
-        self.api.layout_api()
-    }
-
-    async fn wait_for_copies(
-        &self,
-        count: u32,
-        options: RequestOptions,
-    ) -> Result<u32, ClientError> {
-        self.api.wait_for_copies(count, options).await
-    }
-
-    async fn set_setting(
-        &self,
-        setting: InternalKey,
-        value: Option<String>,
-    ) -> Result<(), ClientError> {
-        self.api.set_setting(setting, value).await
-    }
-
-    async fn cross_slot(&self) -> Vec<crate::ports::CrossSlot> {
-        self.api.cross_slot().await
-    }
-
-    async fn ask_all(&self, question: Bytes) -> Vec<Bytes> {
-        self.api.ask_all(question).await
     }
 
     fn wait_for_change(&self, keys: Vec<Key>) -> Box<dyn ChangeWaiter> {
@@ -196,8 +153,27 @@ impl ClientApi for TracedClient {
         self.api.copies(key, options).await
     }
 
-    fn settings(&self) -> Option<String> {
-        self.api.settings()
+    async fn wait_for_copies(
+        &self,
+        count: u32,
+        options: RequestOptions,
+    ) -> Result<u32, ClientError> {
+        self.api.wait_for_copies(count, options).await
+    }
+}
+
+#[async_trait]
+impl ClusterApi for TracedClient {
+    fn primary(&self) -> Option<Primary> {
+        self.api.primary()
+    }
+
+    fn layout(&self) -> Arc<Layout> {
+        self.api.layout()
+    }
+
+    fn primary_of(&self, shard: ShardId) -> Option<NodeId> {
+        self.api.primary_of(shard)
     }
 
     fn nodes(&self) -> Vec<String> {
@@ -216,11 +192,34 @@ impl ClientApi for TracedClient {
         self.api.stats()
     }
 
+    async fn ask_all(&self, request: Bytes) -> Vec<Bytes> {
+        self.api.ask_all(request).await
+    }
+
+    async fn cross_slot(&self) -> Vec<lally_ports::CrossSlot> {
+        self.api.cross_slot().await
+    }
+}
+
+#[async_trait]
+impl AdminApi for TracedClient {
+    fn layout_api(&self) -> Arc<dyn LayoutApi> {
+        self.api.layout_api()
+    }
+
+    async fn set_setting(
+        &self,
+        setting: InternalKey,
+        value: Option<String>,
+    ) -> Result<(), ClientError> {
+        self.api.set_setting(setting, value).await
+    }
+
     async fn forget(&self, member: NodeId) -> Result<Forgotten, ForgetError> {
         self.api.forget(member).await
     }
 
-    async fn failover(&self, to: Option<NodeId>) -> Result<Home, FailoverError> {
+    async fn failover(&self, to: Option<NodeId>) -> Result<Primary, FailoverError> {
         self.api.failover(to).await
     }
 
@@ -230,6 +229,14 @@ impl ClientApi for TracedClient {
 
     async fn backup(&self) -> Result<Box<dyn BackupStream>, ClientError> {
         self.api.backup().await
+    }
+
+    async fn snapshot_for_backup(&self) -> Result<Snapshot, ClientError> {
+        self.api.snapshot_for_backup().await
+    }
+
+    fn settings(&self) -> Option<String> {
+        self.api.settings()
     }
 
     fn stop_risks(&self) -> Vec<StopRisk> {
@@ -243,21 +250,19 @@ impl ClientApi for TracedClient {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use opentelemetry::trace::{SpanKind, Status};
-
-    use super::super::kept::{Kept, asked_in, attribute};
     use super::*;
-    use crate::domain::TraceContext;
-    use crate::ports::{MockClientApi, WaitTimes};
+    use crate::otel::kept::{Kept, asked_in, attribute};
+    use lally_domain::TraceContext;
+    use lally_ports::{MockClientApi, WaitTimes};
+    use opentelemetry::trace::{SpanKind, Status};
+    use std::time::Duration;
 
     fn asking(trace: Option<TraceContext>) -> RequestOptions {
         RequestOptions { trace, ..RequestOptions::default() }
     }
 
     #[tokio::test]
-    async fn a_write_is_a_span_with_how_it_went_and_replicas_are_asked_as_a_part_of_it() {
+    async fn write_span_records_outcome_and_parents_replica_calls() {
         let kept = Kept::default();
         let mut api = MockClientApi::new();
         api.expect_add().times(1).returning(|_, value, options| {
@@ -293,7 +298,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_refused_is_an_error_and_what_is_not_sampled_is_no_span() {
+    async fn rejected_request_marks_span_failed_and_unsampled_has_no_span() {
         let kept = Kept::default();
         let mut api = MockClientApi::new();
         api.expect_get().times(3).returning(|_, _| Err(ClientError::ShuttingDown));

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lally_domain::NodeId;
+use lally_ports::{ClientApi, ReplicaApi};
 use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider;
 use opentelemetry_otlp::SpanExporter;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SdkTracerProvider;
-
-use crate::domain::NodeId;
-use crate::ports::{ClientApi, ReplicaApi};
 
 use super::client::TracedClient;
 use super::replica::TracedReplica;
@@ -59,7 +58,7 @@ impl Collector {
         Arc::new(TracedClient { api, spans: self.spans() })
     }
 
-    /// Wraps the peers' port in the same way.
+    /// Wraps the peers' port, so that its reads and writes are recorded as spans.
     pub fn trace_peers(&self, api: Arc<dyn ReplicaApi>) -> Arc<dyn ReplicaApi> {
         Arc::new(TracedReplica { api, spans: self.spans() })
     }

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
+use lally_domain::TraceContext;
 use opentelemetry::trace::TracerProvider;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
 use parking_lot::Mutex;
-
-use crate::domain::TraceContext;
 
 use super::spans::Spans;
 

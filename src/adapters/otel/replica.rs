@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-
-use crate::domain::{
+use lally_domain::{
     BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, NodeId, ReadTarget,
     Summary, TraceContext,
 };
-use crate::ports::{
+use lally_ports::{
     Announcement, ApplyContext, ApplyError, Caller, Certification, EntryStream, HandshakeError,
     Holdings, Message, NotCertified, NotJoined, Packet, ReplicaApi, Request, WriteReply,
 };
@@ -71,7 +70,7 @@ impl ReplicaApi for TracedReplica {
     }
 
     fn receive(&self, packet: Packet) {
-        // The span marks the arrival. That of the client's node has the duration and the result.
+        // This span only marks the arrival. The span on the client's node has the duration and the result.
         if let Message::Request(_, request) = &packet.message
             && let Request::Run(call) = &**request
         {
@@ -127,21 +126,19 @@ impl ReplicaApi for TracedReplica {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use opentelemetry::trace::Status;
-
-    use super::super::kept::{Kept, asked_in, attribute};
     use super::*;
-    use crate::domain::{Entry, NodeId, Timestamp, Version};
-    use crate::ports::{LogError, MockReplicaApi, Origin};
+    use crate::otel::kept::{Kept, asked_in, attribute};
+    use lally_domain::{Entry, NodeId, Timestamp, Version};
+    use lally_ports::{LogError, MockReplicaApi, Origin};
+    use opentelemetry::trace::Status;
+    use std::time::Duration;
 
     fn caller() -> Caller {
         Caller { node: Some(NodeId::new(2)), waited: Duration::from_micros(7), ..Caller::default() }
     }
 
     #[tokio::test]
-    async fn of_writes_that_come_together_those_in_a_trace_are_spans() {
+    async fn only_sampled_writes_in_batch_get_spans() {
         let kept = Kept::default();
         let mut api = MockReplicaApi::new();
         let failed = ApplyError::Log(LogError::DiskFull);
@@ -161,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_in_a_trace_is_a_span() {
+    fn traced_read_gets_span() {
         let kept = Kept::default();
         let mut api = MockReplicaApi::new();
         api.expect_read().times(2).returning(|_, _, _| Ok(KeyState::default()));

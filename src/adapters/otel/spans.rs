@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use lally_domain::TraceContext;
 use opentelemetry::trace::{
     Span as _, SpanContext, SpanId, SpanKind, Status, TraceContextExt, TraceFlags, TraceId,
     TraceState, Tracer,
 };
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::trace::{SdkTracer, Span};
-
-use crate::domain::TraceContext;
 
 #[derive(Debug, Clone)]
 pub(super) struct Spans(SdkTracer);
@@ -73,10 +72,10 @@ fn span_context(context: TraceContext) -> Option<SpanContext> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::kept::{Kept, asked_in};
+    use crate::otel::kept::{Kept, asked_in};
 
     #[test]
-    fn work_in_a_sampled_trace_is_a_span_below_the_one_that_asked() {
+    fn sampled_trace_creates_child_span() {
         let kept = Kept::default();
         let work = kept.spans().begin("add", Some(asked_in(true))).unwrap();
         let below = work.context().unwrap();
@@ -90,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_no_span_without_a_trace_that_is_sampled() {
+    fn missing_or_unsampled_trace_creates_no_span() {
         let kept = Kept::default();
         for within in [None, Some(asked_in(false))] {
             assert!(kept.spans().begin("add", within).is_none());

@@ -12,27 +12,27 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use lally_domain::NodeId;
+use lally_domain::layout::Layout;
+use lally_ports::{Consensus, ConsensusError, ConsensusHost};
 use openraft::{ChangeMembers, Config, EmptyNode, Raft, Snapshot, SnapshotPolicy};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{sleep, timeout};
 
-use super::network::{Link, Message, Request, Response};
-use super::storage::{Members, RaftState, Storage, Types};
-use super::voter::{Saved, Voter, VoterId, decode, encode};
-use crate::domain::NodeId;
-use crate::domain::layout::Layout;
-use crate::ports::{Consensus, ConsensusError, ConsensusHost};
+use crate::network::{Link, Message, Request, Response};
+use crate::storage::{Members, RaftState, Storage, Types};
+use crate::voter::{Saved, Voter, VoterId, decode, encode};
 
-/// This is also how long the leader waits for an answer before it sends entries again.
+/// The heartbeat interval. It is also how long the leader waits for a reply before it resends entries.
 const HEARTBEAT_MS: u64 = 400;
 
-/// A leader is replaced after twice this time.
+/// The range of the election timeout. A leader is replaced after twice this time.
 const ELECTION_MS: Range<u64> = 1_000..1_800;
 
-/// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a node may take to reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a change of the layout or of the voters may take.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ struct Started {
     me: NodeId,
     random: SmallRng,
     host: Arc<dyn ConsensusHost>,
-    /// Whether the state is still that of an earlier process.
+    /// Whether the saved state is still the one that was loaded from an earlier process.
     is_inherited: bool,
     instance: Option<Arc<Instance>>,
 }
@@ -105,17 +105,18 @@ impl Instance {
         self.voter.saved.lock().raft.members()
     }
 
-    /// Starts Raft, once the other voters have had the chance to say that this one is an old copy.
+    /// Starts Raft, once the other voters have had the chance to detect that this voter's state is an old copy.
     async fn start(&self) -> Option<()> {
         let _turn = self.starting.try_lock().ok().filter(|_| self.raft.get().is_none())?;
         let (voter, members) = (&self.voter, self.members());
         let greet = |to| async move {
             let link = Link { from: Arc::clone(voter), to };
-            (to == voter.id || link.ask(Request::Hello, PATIENCE).await.is_some()).then_some(to)
+            (to == voter.id || link.ask(Request::Hello, REPLY_TIMEOUT).await.is_some())
+                .then_some(to)
         };
         let greetings: Vec<_> = members.voter_ids().map(greet).collect();
         let accepted = join_all(greetings).await.into_iter().flatten().collect();
-        // The voters that it remembers may all have been replaced.
+        // The voters that this node remembers may all have been replaced.
         let is_accepted =
             is_majority(&members, &accepted) || self.has_heard_leader.load(Ordering::Relaxed);
         if !is_accepted || !voter.save().await {
@@ -143,10 +144,10 @@ impl Instance {
         let raft = self.raft.get()?;
         let was_removed = |last_log_id| {
             let state = &self.voter.saved.lock().raft;
-            let lacks = |members: &Members| members.membership().get_node(&from).is_none();
+            let is_absent = |members: &Members| members.membership().get_node(&from).is_none();
             state.machine.applied >= last_log_id
-                && lacks(&state.machine.members)
-                && lacks(&state.members())
+                && is_absent(&state.machine.members)
+                && is_absent(&state.members())
         };
         Some(match request {
             Request::Hello => Response::Nothing,
@@ -161,7 +162,7 @@ impl Instance {
         })
     }
 
-    /// Also finishes a change that was interrupted.
+    /// Changes the set of voters to `wanted`. Also finishes a change that was interrupted.
     async fn change_voters(&self, wanted: BTreeSet<VoterId>) -> Option<()> {
         let (raft, members) = (self.raft.get()?, self.members());
         let members = members.membership();
@@ -207,7 +208,7 @@ impl RaftConsensus {
         self.0.lock().as_ref().map(|it| Arc::clone(&it.host))
     }
 
-    /// The answers to [`Message::Identify`].
+    /// Sends [`Message::Identify`] to these nodes and returns their replies.
     async fn identify(
         &self,
         nodes: &BTreeSet<NodeId>,
@@ -216,7 +217,7 @@ impl RaftConsensus {
         let ask = |node| async move {
             let host = self.host()?;
             let message = encode(&Message::Identify { era: host.layout_id().era(), enrolls })?;
-            decode::<(VoterId, Members)>(&host.send(node, message, PATIENCE).await?)
+            decode::<(VoterId, Members)>(&host.send(node, message, REPLY_TIMEOUT).await?)
         };
         join_all(nodes.iter().copied().map(ask)).await.into_iter().flatten().collect()
     }
@@ -265,7 +266,7 @@ impl Consensus for RaftConsensus {
         let raft =
             instance.and_then(|it| it.raft.get().cloned()).ok_or(ConsensusError::Rejected)?;
         // Without a majority, the entry would stay in the log and take effect at some later time.
-        if !matches!(timeout(PATIENCE, raft.get_read_log_id()).await, Ok(Ok(_))) {
+        if !matches!(timeout(REPLY_TIMEOUT, raft.get_read_log_id()).await, Ok(Ok(_))) {
             return Err(ConsensusError::Rejected);
         }
         match timeout(COMMIT_TIMEOUT, raft.client_write(layout)).await {
@@ -337,7 +338,8 @@ impl Consensus for RaftConsensus {
     }
 }
 
-/// While the voters change, that takes a majority of both the old and the new ones.
+/// Whether `some` is a majority of the voters. While the voters change, it must be a majority of both the old and
+/// the new ones.
 fn is_majority(members: &Members, some: &BTreeSet<VoterId>) -> bool {
     members
         .membership()

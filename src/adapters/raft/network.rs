@@ -4,6 +4,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lally_domain::layout::LayoutId;
 use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -13,20 +14,20 @@ use openraft::raft::{
 use openraft::{AnyError, EmptyNode, RaftNetwork, RaftNetworkFactory, SnapshotMeta, Vote};
 use serde::{Deserialize, Serialize};
 
-use super::storage::{Storage, Types};
-use super::voter::{Header, Voter, VoterId, decode, encode};
-use crate::domain::layout::LayoutId;
+use crate::storage::{Storage, Types};
+use crate::voter::{Header, Voter, VoterId, decode, encode};
 
-/// How long a request that has failed holds up the next one.
+/// How long a failed request delays the next one.
 const RETRY_AFTER: Duration = Duration::from_millis(300);
 
 type Sent<T, E = RaftError<VoterId>> = Result<T, RPCError<VoterId, EmptyNode, E>>;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Message {
-    /// Asks a node for its id in an era, and for the members that it knows. With `enrolls`, it takes an id if it has none.
+    /// Asks a node for its voter id in an era, and for the voters that it knows. With `enrolls`, the node creates an
+    /// id if it has none.
     Identify { era: LayoutId, enrolls: bool },
-    /// The answer is a header and a [`Response`].
+    /// A Raft request. The reply is a header and a [`Response`].
     Request(Header, Box<Request>),
 }
 
@@ -45,7 +46,7 @@ pub(super) enum Response {
     Vote(VoteResponse<VoterId>),
     Append(AppendEntriesResponse<VoterId>),
     Snapshot(Vote<VoterId>),
-    /// The candidate is no voter any more.
+    /// The candidate is no longer a voter.
     Removed,
 }
 
@@ -55,11 +56,11 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) async fn ask(&self, request: Request, patience: Duration) -> Option<Response> {
+    pub(super) async fn ask(&self, request: Request, timeout: Duration) -> Option<Response> {
         let message = encode(&Message::Request(self.from.header(self.to), Box::new(request)));
         let message = message.filter(|_| self.from.is_running())?;
         let (header, response) =
-            decode(&self.from.host.send(self.to.node(), message, patience).await?)?;
+            decode(&self.from.host.send(self.to.node(), message, timeout).await?)?;
         self.from.accept(header).then_some(response)
     }
 }
@@ -84,7 +85,7 @@ impl RaftNetwork<Types> for Link {
         }
     }
 
-    /// A snapshot is always one chunk.
+    /// Sends a snapshot, which is always a single chunk.
     async fn install_snapshot(
         &mut self,
         request: InstallSnapshotRequest<Types>,
@@ -113,7 +114,8 @@ impl RaftNetwork<Types> for Link {
     }
 }
 
-/// Waits here, because the backoff of openraft selects at random, and a simulation must be repeatable.
+/// Waits, and returns the error for a missing reply. The delay is here because the backoff of openraft selects at
+/// random, and a simulation must be repeatable.
 async fn no_answer<E: Error>() -> RPCError<VoterId, EmptyNode, E> {
     tokio::time::sleep(RETRY_AFTER).await;
     RPCError::Network(NetworkError::new(&AnyError::error("no answer")))

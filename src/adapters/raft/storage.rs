@@ -8,6 +8,7 @@ use std::io::Cursor;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
+use lally_domain::layout::Layout;
 use openraft::storage::{LogFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::{
     AnyError, CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, LogState, Membership,
@@ -16,8 +17,7 @@ use openraft::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::voter::{Voter, VoterId, decode, encode};
-use crate::domain::layout::Layout;
+use crate::voter::{Voter, VoterId, decode, encode};
 
 openraft::declare_raft_types!(pub(super) Types: D = Layout, R = bool, NodeId = VoterId, Node = EmptyNode);
 
@@ -49,7 +49,7 @@ pub(super) struct RaftState {
     purged: Option<LogId<VoterId>>,
     log: BTreeMap<u64, Entry<Types>>,
     pub(super) machine: Machine,
-    /// Raft builds it again after a start.
+    /// The current snapshot. It is not saved: Raft builds it again after a start.
     #[serde(skip)]
     snapshot: Option<Machine>,
 }
@@ -63,7 +63,7 @@ impl RaftState {
         Self { vote: Some(Vote::new_committed(1, id)), purged: applied, machine, ..Self::default() }
     }
 
-    /// The latest members, committed or not.
+    /// The latest Raft membership, committed or not.
     pub(super) fn members(&self) -> Members {
         let mut pending =
             self.log.values().rev().filter(|it| Some(it.log_id) > self.machine.applied);

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use lally_domain::NodeId;
+use lally_domain::layout::{Layout, LayoutId};
+use lally_ports::{Consensus, ConsensusError, ConsensusHost};
 use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::RaftConsensus;
-use super::storage::{Storage, Types};
-use super::voter::{Saved, Voter, VoterId};
-use crate::domain::NodeId;
-use crate::domain::layout::{Layout, LayoutId};
-use crate::ports::{Consensus, ConsensusError, ConsensusHost};
+use crate::RaftConsensus;
+use crate::storage::{Storage, Types};
+use crate::voter::{Saved, Voter, VoterId};
 
 type Running = Arc<Mutex<BTreeMap<u64, Arc<RaftConsensus>>>>;
 
@@ -140,7 +140,7 @@ impl Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_version_is_committed_once_also_after_all_voters_have_crashed() {
+async fn version_is_committed_once_even_after_all_voters_crash() {
     let cluster = Cluster::new().await;
     cluster.commit(2).await.unwrap();
     (1..=3).for_each(|it| cluster.crash(it));
@@ -150,7 +150,7 @@ async fn a_version_is_committed_once_also_after_all_voters_have_crashed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_without_a_majority_does_not_take_effect_later() {
+async fn change_without_majority_never_takes_effect() {
     let cluster = Cluster::new().await;
     (2..=3).for_each(|it| cluster.crash(it));
     assert_eq!(cluster.node(1).commit(layout(2)).await, Err(ConsensusError::Rejected));
@@ -160,7 +160,7 @@ async fn a_change_without_a_majority_does_not_take_effect_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_state_stays_small_while_a_voter_is_down_and_that_one_catches_up() {
+async fn state_stays_small_while_voter_is_down_and_voter_catches_up() {
     let cluster = Cluster::new().await;
     cluster.crash(3);
     for version in 2..=100 {
@@ -174,7 +174,7 @@ async fn the_state_stays_small_while_a_voter_is_down_and_that_one_catches_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_copy_only_votes_again_as_a_new_voter() {
+async fn node_restored_from_old_disk_votes_only_as_new_voter() {
     let cluster = Cluster::new().await;
     cluster.crash(3);
     let copy = cluster.hosts[&2].state();
@@ -193,7 +193,7 @@ async fn an_old_copy_only_votes_again_as_a_new_voter() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_former_voter_drops_its_state_and_a_leader_can_remove_itself() {
+async fn removed_voter_drops_state_and_leader_can_remove_itself() {
     let cluster = Cluster::new().await;
     cluster.crash(3);
     cluster.set_voters(&[1, 2, 4]).await;
@@ -205,7 +205,7 @@ async fn a_former_voter_drops_its_state_and_a_leader_can_remove_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_with_a_full_disk_confirms_nothing_until_it_has_space() {
+async fn voter_with_full_disk_acknowledges_nothing_until_it_has_space() {
     let cluster = Cluster::new().await;
     cluster.crash(3);
     cluster.hosts[&2].is_full.store(true, Ordering::Relaxed);
@@ -216,7 +216,7 @@ async fn a_voter_with_a_full_disk_confirms_nothing_until_it_has_space() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_voters_of_an_earlier_era_stop() {
+async fn voters_of_earlier_era_stop_voting() {
     let (cluster, all) = (Cluster::new().await, ids(&[1, 2, 3, 4]));
     cluster.crash(1);
     assert!(cluster.node(4).has_majority(&all).await);
@@ -246,6 +246,6 @@ impl StoreBuilder<Types, Storage, Storage> for Empty {
 }
 
 #[test]
-fn the_storage_passes_the_suite_of_openraft() {
+fn storage_passes_openraft_test_suite() {
     Suite::test_all(Empty).unwrap();
 }

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use lally_domain::NodeId;
+use lally_domain::layout::LayoutId;
+use lally_ports::ConsensusHost;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::storage::RaftState;
-use crate::domain::NodeId;
-use crate::domain::layout::LayoutId;
-use crate::ports::ConsensusHost;
+use crate::storage::RaftState;
 
 /// The first byte of the saved state and of each message. The rest is in the format of postcard.
 const FORMAT: u8 = 1;
@@ -25,7 +25,7 @@ const FORMAT: u8 = 1;
 )]
 pub(super) struct VoterId {
     pub(super) node: u64,
-    /// Random.
+    /// A random number. It changes when the node loses its voter state.
     pub(super) incarnation: u64,
 }
 
@@ -44,20 +44,20 @@ impl fmt::Display for VoterId {
 /// How often a voter has saved its state.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 struct Saves {
-    /// Random for each time that the state is loaded.
+    /// A random id, chosen each time the state is loaded.
     run: u64,
     at_start: u64,
     now: u64,
 }
 
 impl Saves {
-    /// Whether the voter still has all that it had then.
+    /// Whether the voter still has everything that it had saved at `earlier`.
     const fn follows(self, earlier: Self) -> bool {
         self.run == earlier.run || self.at_start >= earlier.now
     }
 }
 
-/// Comes with each request and response between voters.
+/// The header of each request and response between voters.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Header {
     pub(super) from: VoterId,
@@ -66,7 +66,7 @@ pub(super) struct Header {
     of_receiver: Saves,
 }
 
-/// All that is saved.
+/// The persistent state of a voter.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Saved {
     pub(super) era: LayoutId,
@@ -90,7 +90,8 @@ pub(super) struct Voter {
     first: Saves,
     /// The number of the last save that is durable.
     durable: AtomicU64,
-    /// Only set while `saved` is locked. So a stopped voter never overwrites the state of the next one.
+    /// Whether the voter has stopped. Only set while `saved` is locked, so a stopped voter never overwrites the state
+    /// of the next one.
     is_stopped: AtomicBool,
 }
 
@@ -116,7 +117,7 @@ impl Voter {
         self.is_stopped.store(true, Ordering::Release);
     }
 
-    /// Stops, and gives up this id for good.
+    /// Stops the voter and discards its state, so that its id is never used again.
     pub(super) fn retire(&self, reason: &str) {
         let _saved = self.saved.lock();
         if !self.is_stopped.swap(true, Ordering::AcqRel) {
@@ -125,7 +126,7 @@ impl Voter {
         }
     }
 
-    /// Returns whether the state is durable.
+    /// Saves the state. Returns whether it is durable.
     pub(super) async fn save(&self) -> bool {
         let number = {
             let mut saved = self.saved.lock();
@@ -149,7 +150,8 @@ impl Voter {
         Header { from: self.id, to, of_sender, of_receiver }
     }
 
-    /// Returns whether both voters still have all that the other one has seen. This one retires if it has not.
+    /// Checks a header. Returns whether each voter still has every save that the other has seen. This voter retires if
+    /// it has lost any.
     pub(super) fn accept(&self, header: Header) -> bool {
         if !self.first.follows(header.of_receiver) {
             self.retire("its data directory is an old copy");

@@ -1,14 +1,13 @@
-//! `DetectorCommands`: what the node asks of the task that owns the protocol. Packets may be dropped but orders may not, since
-//! the node does not ask again. So they are kept apart.
+//! `DetectorCommands`: the commands that the node sends to the task that runs the protocol. They are kept apart
+//! from packets, because packets may be dropped, and the node never repeats a command.
 
 use std::collections::BTreeMap;
 
+use lally_domain::{NodeId, NodeInfo};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::domain::{Member, NodeId};
-
-/// What the node tells its failure detector to do. Giving a command never blocks, and none is lost.
+/// The commands for the failure detector. Sending a command never blocks, and none is lost.
 #[derive(Default)]
 pub(crate) struct DetectorCommands {
     open: Mutex<PendingCommands>,
@@ -16,12 +15,12 @@ pub(crate) struct DetectorCommands {
     pub(crate) given: Notify,
 }
 
-/// Commands that the task has not processed yet. At most one per member.
+/// Commands that the task has not processed yet. At most one per node.
 #[derive(Default)]
 pub(crate) struct PendingCommands {
-    /// The members to watch, or to stop watching.
-    pub(crate) watch: BTreeMap<NodeId, (Member, Watch)>,
-    pub(crate) reannounce: Option<Member>,
+    /// The nodes to watch, or to stop watching.
+    pub(crate) watch: BTreeMap<NodeId, (NodeInfo, Watch)>,
+    pub(crate) reannounce: Option<NodeInfo>,
     pub(crate) leave: bool,
 }
 
@@ -37,8 +36,8 @@ impl DetectorCommands {
         self.given.notify_one();
     }
 
-    pub(crate) fn watch(&self, member: &Member, watch: Watch) {
-        self.give(|open| drop(open.watch.insert(member.id, (member.clone(), watch))));
+    pub(crate) fn watch(&self, node: &NodeInfo, watch: Watch) {
+        self.give(|open| drop(open.watch.insert(node.id, (node.clone(), watch))));
     }
 
     pub(crate) fn take(&self) -> PendingCommands {

@@ -2,7 +2,7 @@
 //!
 //! One task owns the protocol's state. Incoming packets wait in a bounded queue, which may drop them. What the node
 //! asks for, such as whom to watch, is kept separately, since the node does not ask again. Timers are kept in order.
-//! Outgoing packets go to the transport, which may drop them too. After each step, the members' states are compared
+//! Outgoing packets go to the transport, which may drop them too. After each step, the nodes' states are compared
 //! with those before it, and the differences are reported. This is necessary because the protocol itself does not
 //! report suspicion.
 
@@ -16,15 +16,14 @@ use foca::{
     AccumulatingRuntime, Config, Foca, NoCustomBroadcast, PeriodicParams, PostcardCodec, State,
     Timer,
 };
+use lally_domain::{Liveness, NodeId, NodeInfo};
+use lally_ports::{FailureDetector, LivenessChange, PeerTransport};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-use crate::domain::{Liveness, Member, NodeId};
-use crate::ports::{FailureDetector, LivenessChange, PeerTransport};
 
 use super::commands::{DetectorCommands, PendingCommands, Watch};
 use super::identity::{SwimIdentity, cluster_hash};
@@ -35,19 +34,19 @@ const PACKET_QUEUE: usize = 1_024;
 /// How many reported changes can wait.
 const CHANGE_QUEUE: usize = 1_024;
 
-/// How often a member is probed, and the timeout of a direct response.
+/// How often a node is probed, and the timeout of a direct response.
 const PROBE_INTERVAL: Duration = Duration::from_millis(800);
 const PROBE_ANSWER: Duration = Duration::from_millis(400);
 
-/// How long a suspected member has to refute that it is down.
+/// How long a suspected node has to refute that it is down.
 const SUSPECT_TO_DOWN: Duration = Duration::from_secs(2);
 
-/// The maximum duration of a suspicion, whichever node raised it. After that, this node declares the member down. The
+/// The maximum duration of a suspicion, whichever node raised it. After that, this node declares the peer down. The
 /// protocol does so itself only for its own suspicions, and not if this node was itself declared down in the
 /// meantime.
 const SUSPECT_AT_MOST: Duration = Duration::from_secs(4);
 
-/// How often this node contacts members that it considers down, in case they are alive. After a partition, both sides
+/// How often this node contacts nodes that it considers down, in case they are alive. After a partition, both sides
 /// consider each other down.
 const ANNOUNCE_TO_DOWN_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -59,14 +58,14 @@ type Protocol = Foca<SwimIdentity, PostcardCodec, StdRng, NoCustomBroadcast>;
 /// Options for a detector.
 #[derive(Debug, Clone)]
 pub struct SwimOptions {
-    me: Member,
+    me: NodeInfo,
     cluster: String,
     random_seed: u64,
 }
 
 impl SwimOptions {
-    /// For a detector that runs on `me`, in the cluster with this name.
-    pub fn new(me: Member, cluster: &str, random_seed: u64) -> Self {
+    /// The options for a detector that runs on `me`, in the cluster with this name.
+    pub fn new(me: NodeInfo, cluster: &str, random_seed: u64) -> Self {
         Self { me, cluster: cluster.to_owned(), random_seed }
     }
 }
@@ -117,15 +116,15 @@ impl Swim {
 
 #[async_trait]
 impl FailureDetector for Swim {
-    fn watch(&self, member: &Member) {
-        self.orders.watch(member, Watch::Begin);
+    fn watch(&self, node: &NodeInfo) {
+        self.orders.watch(node, Watch::Begin);
     }
 
-    fn unwatch(&self, member: &Member) {
-        self.orders.watch(member, Watch::End);
+    fn unwatch(&self, node: &NodeInfo) {
+        self.orders.watch(node, Watch::End);
     }
 
-    fn reannounce(&self, me: &Member) {
+    fn reannounce(&self, me: &NodeInfo) {
         self.orders.give(|open| open.reannounce = Some(me.clone()));
     }
 
@@ -161,19 +160,19 @@ struct Driver {
     protocol: Protocol,
     effects: AccumulatingRuntime<SwimIdentity>,
     cluster: u64,
-    /// By their time, and then in the order in which they were set.
+    /// The pending timers, ordered by their time and then by the order in which they were set.
     timers: BTreeMap<(Instant, u64), Timer<SwimIdentity>>,
     timer_count: u64,
-    /// All members to watch. Each one gets announcements until it responds, and all of them do if no member is up.
-    watched: BTreeMap<NodeId, Member>,
-    /// Watched members that the node may believe to be up although they have not responded here, and since when.
+    /// All peers to watch. Each one gets announcements until it responds, and all of them do if no peer is up.
+    watched: BTreeMap<NodeId, NodeInfo>,
+    /// Watched nodes that the protocol may believe to be up although they have not responded here, and since when.
     unconfirmed: BTreeMap<NodeId, Instant>,
-    /// The suspected members, and since when.
+    /// The suspected nodes, and since when.
     suspects: Vec<(foca::Member<SwimIdentity>, Instant)>,
-    /// Members that have left, with their last generation. The protocol remembers them for a day and keeps sending
+    /// Nodes that have left, with their last generation. The protocol remembers them for a day and keeps sending
     /// them packets, which are dropped here.
     gone: BTreeMap<NodeId, u64>,
-    /// The last reported state of each member.
+    /// The last reported state of each node.
     reported: BTreeMap<NodeId, (u64, Liveness)>,
     reports: mpsc::Sender<LivenessChange>,
     transport: Arc<dyn PeerTransport>,
@@ -192,13 +191,13 @@ impl Driver {
                     if orders.leave {
                         return self.leave();
                     }
-                    self.obey(orders);
+                    self.apply_commands(orders);
                 }
                 () = sleep_until(due) => self.fire(),
                 _ = announce.tick() => {
                     self.announce_to_unseen();
-                    self.judge_suspects();
-                    self.judge_unconfirmed();
+                    self.expire_suspects();
+                    self.expire_unconfirmed();
                 }
                 packet = packets.recv() => match packet {
                     None => return,
@@ -210,24 +209,24 @@ impl Driver {
         }
     }
 
-    fn obey(&mut self, orders: PendingCommands) {
+    fn apply_commands(&mut self, orders: PendingCommands) {
         if let Some(me) = orders.reannounce {
             let identity = SwimIdentity::of(&me, self.cluster);
             if let Err(error) = self.protocol.change_identity(identity, &mut self.effects) {
                 tracing::debug!(%error, "failure detector could not change its identity");
             }
         }
-        for (member, watch) in orders.watch.into_values() {
+        for (node, watch) in orders.watch.into_values() {
             match watch {
                 Watch::Begin => {
-                    self.gone.remove(&member.id);
-                    self.announce_to(SwimIdentity::of(&member, self.cluster));
-                    self.unconfirmed.insert(member.id, Instant::now());
-                    self.watched.insert(member.id, member);
+                    self.gone.remove(&node.id);
+                    self.announce_to(SwimIdentity::of(&node, self.cluster));
+                    self.unconfirmed.insert(node.id, Instant::now());
+                    self.watched.insert(node.id, node);
                 }
                 Watch::End => {
-                    self.watched.remove(&member.id);
-                    self.gone.insert(member.id, member.generation);
+                    self.watched.remove(&node.id);
+                    self.gone.insert(node.id, node.generation);
                 }
             }
         }
@@ -255,8 +254,8 @@ impl Driver {
         }
     }
 
-    /// Repeats announcements, since they may be lost. Once a member has been seen, the protocol keeps looking for it,
-    /// but only while another member is up. So a node that was cut off from all members has to announce itself again.
+    /// Repeats announcements, since they may be lost. Once a node has been seen, the protocol keeps looking for it,
+    /// but only while another node is up. So a node that was cut off from all nodes has to announce itself again.
     fn announce_to_unseen(&mut self) {
         let alone = self.protocol.num_members() == 0;
         let missing = self.watched.values().filter(|m| alone || self.state_of(m).is_none());
@@ -266,24 +265,23 @@ impl Driver {
         }
     }
 
-    /// What the protocol knows of a member in this generation or a later one.
-    fn state_of(&self, member: &Member) -> Option<State> {
+    /// What the protocol knows of a node in this generation or a later one.
+    fn state_of(&self, node: &NodeInfo) -> Option<State> {
         let is_it = |id: &SwimIdentity| {
-            (id.cluster(), id.node()) == (self.cluster, member.id)
-                && id.generation >= member.generation
+            (id.cluster(), id.node()) == (self.cluster, node.id) && id.generation >= node.generation
         };
         self.protocol.iter_membership_state().find(|m| is_it(m.id())).map(foca::Member::state)
     }
 
-    /// Reports members down that have not responded since they are watched. The protocol probes only those that it
-    /// believes to be up. So it does not notice a member that calls the node and then dies before its first packet.
-    fn judge_unconfirmed(&mut self) {
+    /// Reports nodes as down that have not responded since watching began. The protocol probes only nodes that it
+    /// believes to be up. So it does not notice a peer that calls this node and then dies before its first packet.
+    fn expire_unconfirmed(&mut self) {
         for (id, since) in std::mem::take(&mut self.unconfirmed) {
-            let Some(member) = self.watched.get(&id) else { continue };
-            if self.state_of(member).is_some_and(|state| state != State::Down) {
+            let Some(node) = self.watched.get(&id) else { continue };
+            if self.state_of(node).is_some_and(|state| state != State::Down) {
                 continue;
             }
-            let (generation, grpc_addr) = (member.generation, member.grpc_addr.clone());
+            let (generation, grpc_addr) = (node.generation, node.grpc_addr.clone());
             let down = LivenessChange { id, generation, grpc_addr, liveness: Liveness::Down };
             if since.elapsed() < SUSPECT_AT_MOST || self.reports.try_send(down).is_err() {
                 self.unconfirmed.insert(id, since);
@@ -291,10 +289,10 @@ impl Driver {
         }
     }
 
-    /// Declares members down that have been suspected for too long. If such a member is alive, it learns about this
+    /// Declares nodes down that have been suspected for too long. If such a node is alive, it learns about this
     /// and announces itself again. Otherwise it could stay suspected forever, because responses to probes do not end
     /// a suspicion.
-    fn judge_suspects(&mut self) {
+    fn expire_suspects(&mut self) {
         let (now, before) = (Instant::now(), std::mem::take(&mut self.suspects));
         let since = |suspect: &foca::Member<SwimIdentity>| {
             before.iter().find(|(known, _)| known == suspect).map_or(now, |(_, since)| *since)
@@ -329,8 +327,8 @@ impl Driver {
 
     /// Reports all changes since the last call.
     fn report(&mut self) {
-        for member in self.protocol.iter_membership_state() {
-            let (identity, liveness) = (member.id(), liveness(member.state()));
+        for node in self.protocol.iter_membership_state() {
+            let (identity, liveness) = (node.id(), liveness(node.state()));
             let now = (identity.generation, liveness);
             let foreign = identity.cluster() != self.cluster;
             let before = self.reported.get(&identity.node());
@@ -367,7 +365,7 @@ const fn liveness(state: State) -> Liveness {
     }
 }
 
-/// Waits forever if there is no timer.
+/// Sleeps until `due`, or forever if it is `None`.
 async fn sleep_until(due: Option<Instant>) {
     match due {
         Some(due) => tokio::time::sleep_until(due).await,
@@ -378,51 +376,51 @@ async fn sleep_until(due: Option<Instant>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::Phase;
-    use crate::ports::MockPeerTransport;
+    use lally_domain::Phase;
+    use lally_ports::MockPeerTransport;
     use parking_lot::Mutex as StdMutex;
     use std::collections::HashMap;
 
     /// A network that connects detectors by address.
     #[derive(Clone, Default)]
-    struct Ether(Arc<StdMutex<HashMap<String, Arc<Swim>>>>, Arc<StdMutex<Vec<String>>>);
+    struct TestNetwork(Arc<StdMutex<HashMap<String, Arc<Swim>>>>, Arc<StdMutex<Vec<String>>>);
 
-    impl Ether {
-        fn join(&self, member: &Member, cluster: &str) -> Arc<Swim> {
+    impl TestNetwork {
+        fn join(&self, node: &NodeInfo, cluster: &str) -> Arc<Swim> {
             let mut transport = MockPeerTransport::new();
-            let (ether, from) = (self.clone(), member.grpc_addr.clone());
+            let (network, from) = (self.clone(), node.grpc_addr.clone());
             transport.expect_gossip().returning(move |to, packet| {
-                ether.1.lock().push(to.to_owned());
-                let nodes = ether.0.lock();
+                network.1.lock().push(to.to_owned());
+                let nodes = network.0.lock();
                 if let (Some(to), true) = (nodes.get(to), nodes.contains_key(&from)) {
                     to.receive(&packet);
                 }
             });
-            let options = SwimOptions::new(member.clone(), cluster, member.id.as_u64());
+            let options = SwimOptions::new(node.clone(), cluster, node.id.as_u64());
             let swim = Swim::start(&options, Arc::new(transport));
-            self.plug_in(member, &swim);
+            self.plug_in(node, &swim);
             swim
         }
 
-        fn plug_in(&self, member: &Member, swim: &Arc<Swim>) {
-            self.0.lock().insert(member.grpc_addr.clone(), Arc::clone(swim));
+        fn plug_in(&self, node: &NodeInfo, swim: &Arc<Swim>) {
+            self.0.lock().insert(node.grpc_addr.clone(), Arc::clone(swim));
         }
 
         /// Checks that no packets are sent to this address from now on, after pending orders have been processed.
-        async fn quiet_at(&self, member: &Member, time: Duration) {
+        async fn quiet_at(&self, node: &NodeInfo, time: Duration) {
             tokio::time::sleep(Duration::from_millis(1)).await;
             self.1.lock().clear();
             tokio::time::sleep(time).await;
-            assert!(!self.1.lock().contains(&member.grpc_addr));
+            assert!(!self.1.lock().contains(&node.grpc_addr));
         }
 
-        fn unplug(&self, member: &Member) {
-            self.0.lock().remove(&member.grpc_addr);
+        fn unplug(&self, node: &NodeInfo) {
+            self.0.lock().remove(&node.grpc_addr);
         }
     }
 
-    fn member(id: u64, generation: u64) -> Member {
-        Member {
+    fn node_info(id: u64, generation: u64) -> NodeInfo {
+        NodeInfo {
             id: NodeId::new(id),
             generation,
             phase: Phase::Joined,
@@ -447,10 +445,10 @@ mod tests {
         assert!(waited.is_ok(), "{id} was not reported {liveness:?}");
     }
 
-    async fn three(ether: &Ether) -> Vec<Arc<Swim>> {
-        let swims: Vec<_> = (1..=3).map(|id| ether.join(&member(id, 1), "lally")).collect();
-        swims[1].watch(&member(1, 1));
-        swims[2].watch(&member(1, 1));
+    async fn three(network: &TestNetwork) -> Vec<Arc<Swim>> {
+        let swims: Vec<_> = (1..=3).map(|id| network.join(&node_info(id, 1), "lally")).collect();
+        swims[1].watch(&node_info(1, 1));
+        swims[2].watch(&node_info(1, 1));
         for (i, swim) in swims.iter().enumerate() {
             for id in (1..=3).filter(|id| *id != i as u64 + 1) {
                 let known = swim.clone();
@@ -461,24 +459,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn members_that_were_told_of_one_find_all() {
-        three(&Ether::default()).await;
+    async fn nodes_discover_all_peers_from_one_seed() {
+        three(&TestNetwork::default()).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_member_is_suspected_then_down_within_seconds_and_alive_when_it_is_back() {
-        let ether = Ether::default();
-        let swims = three(&ether).await;
-        ether.unplug(&member(3, 1));
+    async fn silent_node_is_suspected_then_down_then_alive_on_return() {
+        let network = TestNetwork::default();
+        let swims = three(&network).await;
+        network.unplug(&node_info(3, 1));
         let began = Instant::now();
         expect(&swims[0], 3, 1, Liveness::Suspect).await;
         expect(&swims[0], 3, 1, Liveness::Down).await;
         assert!(began.elapsed() < Duration::from_secs(6), "{:?}", began.elapsed());
-        ether.plug_in(&member(3, 1), &swims[2]);
+        network.plug_in(&node_info(3, 1), &swims[2]);
         expect(&swims[0], 3, 1, Liveness::Alive).await;
     }
 
-    /// The last state that each detector reports for each member, after this time.
+    /// The last state that each detector reports for each node, after this time.
     async fn beliefs(swims: &[Arc<Swim>], after: Duration) -> Vec<BTreeMap<NodeId, Liveness>> {
         tokio::time::sleep(after).await;
         let mut beliefs = Vec::new();
@@ -495,15 +493,15 @@ mod tests {
         beliefs
     }
 
-    /// A member that returns starts again, and must remember which members it suspected.
+    /// A node that returns starts again, and must remember which nodes it suspected.
     #[tokio::test(start_paused = true)]
-    async fn however_long_a_member_was_cut_off_nobody_stays_suspected() {
+    async fn no_node_stays_suspected_after_partition_heals() {
         for tenths in 23..=32 {
-            let ether = Ether::default();
-            let swims = three(&ether).await;
-            ether.unplug(&member(3, 1));
+            let network = TestNetwork::default();
+            let swims = three(&network).await;
+            network.unplug(&node_info(3, 1));
             tokio::time::sleep(Duration::from_millis(100 * tenths)).await;
-            ether.plug_in(&member(3, 1), &swims[2]);
+            network.plug_in(&node_info(3, 1), &swims[2]);
             for (swim, last) in (1..).zip(beliefs(&swims, Duration::from_secs(15)).await) {
                 let alive = last.values().all(|liveness| *liveness == Liveness::Alive);
                 assert!(alive, "cut off for {tenths} tenths of a second, {swim} says {last:?}");
@@ -512,34 +510,34 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_restarted_member_replaces_its_old_self() {
-        let ether = Ether::default();
-        let swims = three(&ether).await;
-        let reborn = ether.join(&member(3, 2), "lally");
-        reborn.watch(&member(1, 1));
+    async fn restarted_node_replaces_its_old_generation() {
+        let network = TestNetwork::default();
+        let swims = three(&network).await;
+        let reborn = network.join(&node_info(3, 2), "lally");
+        reborn.watch(&node_info(1, 1));
         expect(&swims[0], 3, 2, Liveness::Alive).await;
         expect(&swims[1], 3, 2, Liveness::Alive).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_dies_before_its_first_packet_is_down() {
-        let ether = Ether::default();
-        let swims = three(&ether).await;
-        ether.unplug(&member(3, 1));
+    async fn node_that_dies_before_first_packet_is_reported_down() {
+        let network = TestNetwork::default();
+        let swims = three(&network).await;
+        network.unplug(&node_info(3, 1));
         expect(&swims[0], 3, 1, Liveness::Down).await;
         // One that was down, one that has restarted, and a new one.
         for (id, generation) in [(3, 1), (3, 2), (4, 1)] {
-            swims[0].watch(&member(id, generation));
+            swims[0].watch(&node_info(id, generation));
             expect(&swims[0], id, generation, Liveness::Down).await;
         }
-        let _only_slow = ether.join(&member(3, 2), "lally");
+        let _only_slow = network.join(&node_info(3, 2), "lally");
         expect(&swims[0], 3, 2, Liveness::Alive).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_leaves_is_down_at_once() {
-        let ether = Ether::default();
-        let swims = three(&ether).await;
+    async fn leaving_node_is_reported_down_immediately() {
+        let network = TestNetwork::default();
+        let swims = three(&network).await;
         swims[2].leave().await;
         let began = Instant::now();
         expect(&swims[0], 3, 1, Liveness::Down).await;
@@ -547,53 +545,53 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_is_gone_is_sent_nothing_until_it_is_watched_or_heard_of_again() {
-        let ether = Ether::default();
-        let swims = three(&ether).await;
+    async fn unwatched_node_gets_no_packets_until_it_returns() {
+        let network = TestNetwork::default();
+        let swims = three(&network).await;
         swims[2].leave().await;
-        ether.unplug(&member(3, 1));
+        network.unplug(&node_info(3, 1));
         for swim in &swims[..2] {
             expect(swim, 3, 1, Liveness::Down).await;
-            swim.unwatch(&member(3, 1));
+            swim.unwatch(&node_info(3, 1));
         }
-        ether.quiet_at(&member(3, 1), Duration::from_secs(600)).await;
+        network.quiet_at(&node_info(3, 1), Duration::from_secs(600)).await;
         // It returns by itself, with a new generation.
-        let reborn = ether.join(&member(3, 2), "lally");
-        reborn.watch(&member(1, 1));
+        let reborn = network.join(&node_info(3, 2), "lally");
+        reborn.watch(&node_info(1, 1));
         expect(&swims[0], 3, 2, Liveness::Alive).await;
         expect(&reborn, 2, 1, Liveness::Alive).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_one_does_not_go_on_calling_those_that_left() {
-        let ether = Ether::default();
-        let one = ether.join(&member(1, 1), "lally");
-        one.watch(&member(2, 1));
-        one.unwatch(&member(2, 1));
-        ether.quiet_at(&member(2, 1), Duration::from_secs(600)).await;
-        let two = ether.join(&member(2, 1), "lally");
-        one.watch(&member(2, 1));
+    async fn last_remaining_node_stops_contacting_departed_peers() {
+        let network = TestNetwork::default();
+        let one = network.join(&node_info(1, 1), "lally");
+        one.watch(&node_info(2, 1));
+        one.unwatch(&node_info(2, 1));
+        network.quiet_at(&node_info(2, 1), Duration::from_secs(600)).await;
+        let two = network.join(&node_info(2, 1), "lally");
+        one.watch(&node_info(2, 1));
         expect(&one, 2, 1, Liveness::Alive).await;
         expect(&two, 1, 1, Liveness::Alive).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn garbage_is_ignored() {
-        let ether = Ether::default();
-        let swims = three(&ether).await;
+    async fn invalid_packets_are_ignored() {
+        let network = TestNetwork::default();
+        let swims = three(&network).await;
         for bytes in 0..200u8 {
             swims[0].receive(&vec![bytes; usize::from(bytes)]);
         }
-        ether.unplug(&member(3, 1));
+        network.unplug(&node_info(3, 1));
         expect(&swims[0], 3, 1, Liveness::Down).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_of_another_cluster_is_not_reported() {
-        let ether = Ether::default();
-        let one = ether.join(&member(1, 1), "blue");
-        let two = ether.join(&member(2, 1), "green");
-        two.watch(&member(1, 1));
+    async fn node_of_another_cluster_is_not_reported() {
+        let network = TestNetwork::default();
+        let one = network.join(&node_info(1, 1), "blue");
+        let two = network.join(&node_info(2, 1), "green");
+        two.watch(&node_info(1, 1));
         let heard = tokio::time::timeout(Duration::from_secs(30), one.next_change()).await;
         assert!(heard.is_err(), "{heard:?}");
     }

@@ -1,14 +1,13 @@
-//! `SwimIdentity`: how SWIM identifies a member.
+//! `SwimIdentity`: how SWIM identifies a node.
 
 use foca::Identity;
+use lally_domain::{NodeId, NodeInfo};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::domain::{Member, NodeId};
-
-/// A member since one of its starts. The protocol identifies members by what it calls their address. Here this is the
-/// id of the node. So a new node at the same `HOST:PORT`, for example after its disk was replaced, is another member,
-/// and a node that moved is the same one. If there are two identities of one member, the later start wins, and then
+/// The identity of one run of a node. The protocol identifies nodes by what it calls their address. Here this is
+/// the node id. So a new node at the same `HOST:PORT`, for example after its disk was replaced, is another node,
+/// and a node that moved is the same one. If there are two identities of one node, the later start wins, and then
 /// the one that was renewed more often.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct SwimIdentity {
@@ -16,19 +15,19 @@ pub(super) struct SwimIdentity {
     cluster: u64,
     pub(super) id: u64,
     pub(super) generation: u64,
-    /// How often the member was declared down since this start, but was alive.
+    /// How often the node was declared down since this start, but was alive.
     renewed: u32,
     pub(super) grpc_addr: String,
 }
 
 impl SwimIdentity {
-    pub(super) fn of(member: &Member, cluster: u64) -> Self {
+    pub(super) fn of(node: &NodeInfo, cluster: u64) -> Self {
         Self {
             cluster,
-            id: member.id.as_u64(),
-            generation: member.generation,
+            id: node.id.as_u64(),
+            generation: node.generation,
             renewed: 0,
-            grpc_addr: member.grpc_addr.clone(),
+            grpc_addr: node.grpc_addr.clone(),
         }
     }
 
@@ -40,7 +39,7 @@ impl SwimIdentity {
         self.cluster
     }
 
-    /// Compares identities of the same member. The higher one is newer.
+    /// Compares identities of the same node. The higher one is newer.
     const fn rank(&self) -> (u64, u32) {
         (self.generation, self.renewed)
     }

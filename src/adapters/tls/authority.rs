@@ -9,12 +9,11 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use jiff::{Span, Timestamp as Moment, tz::TimeZone};
+use lally_domain::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType, date_time_ymd,
 };
-
-use crate::domain::Timestamp;
 
 use super::errors::TlsError;
 use super::peers::cluster_domain;
@@ -186,10 +185,9 @@ fn create(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
-    use crate::adapters::tls::{HttpTls, PeerTls, PeerTlsFiles, trusting};
+    use crate::tls::{HttpTls, PeerTls, PeerTlsFiles, trusting};
+    use std::os::unix::fs::PermissionsExt;
 
     /// 2026-11-24. Certificates are checked with the real clock, so they must be valid for many days.
     const NOW: Timestamp = Timestamp::from_nanos(1_795_500_000_000_000_000);
@@ -204,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_issued_is_believed_in_its_cluster_and_in_no_other() {
+    fn issued_certificate_is_trusted_only_in_its_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         create_authority(dir, DAYS, NOW).unwrap();
@@ -222,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_authority_issued_or_is_over_is_not_believed() {
+    fn foreign_or_expired_certificate_is_rejected() {
         let (ours, theirs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         create_authority(ours.path(), DAYS, NOW).unwrap();
         create_authority(theirs.path(), DAYS, NOW).unwrap();
@@ -235,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_for_their_owner_only_and_nothing_is_overwritten() {
+    fn keys_are_owner_only_and_files_are_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let dir = &dir.path().join("deep/tls");
         let authority = create_authority(dir, DAYS, NOW).unwrap();
@@ -256,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_issued_is_refused_with_what_is_expected() {
+    fn invalid_subject_error_names_expected_form() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         assert!(issue(dir, &of("a", "c"), NOW).unwrap_err().to_string().contains("ca.key"));

@@ -9,7 +9,7 @@ use tokio_rustls::rustls::{ClientConfig, ServerConfig};
 use super::errors::{TlsError, TlsErrors, both};
 use super::pem;
 
-/// The certificate that a node shows its clients.
+/// The certificate that a node presents to its clients.
 #[derive(Debug)]
 pub struct HttpTls {
     cert: PathBuf,
@@ -65,7 +65,8 @@ pub fn trusting(authorities: Option<&Path>) -> Result<Arc<ClientConfig>, TlsErro
     Ok(Arc::new(config))
 }
 
-/// The same for any protocol. The client shows a certificate if it has one, with its key.
+/// A TLS client configuration for any protocol. It trusts only the CAs in `authorities`, or those of the system if
+/// that is `None`. `own` is an optional client certificate and its key.
 ///
 /// # Errors
 /// [`TlsError`], also if there are no CAs.

@@ -25,7 +25,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use super::errors::{TlsError, TlsErrors, both};
 use super::pem;
 
-/// The DNS name of a cluster is its name followed by this.
+/// The suffix that turns the name of a cluster into its DNS name.
 const CLUSTER_DOMAIN: &str = "cluster.lally.internal";
 
 /// The files for TLS between nodes.
@@ -39,7 +39,7 @@ pub struct PeerTlsFiles {
     pub key: PathBuf,
 }
 
-/// The certificate that a node shows other nodes, and the CA that it trusts.
+/// The certificate that a node presents to other nodes, and the CA that it trusts.
 pub struct PeerTls {
     files: PeerTlsFiles,
     cluster: ServerName<'static>,
@@ -126,7 +126,7 @@ impl Sides {
         let servers = servers.build().map_err(|error| no_authority(error.to_string()))?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
         let clients = clients.build().map_err(|error| no_authority(error.to_string()))?;
-        let clients = ClusterMember { clients, cluster: cluster.clone() };
+        let clients = ClusterNode { clients, cluster: cluster.clone() };
         verify_own_certificate(&servers, &clients, &chain, cluster).map_err(|error| {
             let wrong = format!(
                 "other nodes would reject this certificate: {error}; expected a certificate for the cluster of this node, issued by the CA in {}",
@@ -161,7 +161,7 @@ impl Sides {
 /// Whether other nodes would accept this certificate, both from a server and from a client.
 fn verify_own_certificate(
     servers: &WebPkiServerVerifier,
-    clients: &ClusterMember,
+    clients: &ClusterNode,
     chain: &[CertificateDer<'_>],
     cluster: &ServerName<'_>,
 ) -> Result<(), Error> {
@@ -172,12 +172,12 @@ fn verify_own_certificate(
 
 /// Accepts clients with a certificate of the CA that names the cluster.
 #[derive(Debug)]
-struct ClusterMember {
+struct ClusterNode {
     clients: Arc<dyn ClientCertVerifier>,
     cluster: ServerName<'static>,
 }
 
-impl ClientCertVerifier for ClusterMember {
+impl ClientCertVerifier for ClusterNode {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.clients.root_hint_subjects()
     }
@@ -219,8 +219,8 @@ impl ClientCertVerifier for ClusterMember {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::tls::{CA_CERT, Issued, Subject, create_authority, issue};
-    use crate::domain::Timestamp;
+    use crate::tls::{CA_CERT, Issued, Subject, create_authority, issue};
+    use lally_domain::Timestamp;
     use std::path::Path;
 
     /// 2026-11-24. Certificates are checked with the real clock, so they must be valid for many days.
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_who_shows_a_certificate_of_this_cluster_is_taken_whatever_it_believes() {
+    async fn only_client_certificates_of_same_cluster_are_accepted() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         create_authority(dir, DAYS, NOW).unwrap();

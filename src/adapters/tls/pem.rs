@@ -12,7 +12,7 @@ use tokio_rustls::rustls::{Error, RootCertStore};
 
 use super::errors::TlsError;
 
-/// A bundle of all public CAs is a quarter of that.
+/// The maximum size of a PEM file. A bundle of all public CAs is a quarter of this size.
 const MAX_FILE_BYTES: u64 = 1_024 * 1_024;
 
 /// The cryptography provider for all connections. The process-wide default is left to the program that embeds this

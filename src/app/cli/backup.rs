@@ -5,23 +5,22 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use lally_config::ConfigInputs;
+use lally_daemon::RunError;
+use lally_domain::PARTITIONS;
+use lally_file_aof::{BackupDir, BackupError, BackupWritten};
+use lally_formats::backup::RDB_NAME;
+use lally_http::{Download, DownloadError, Remote};
 use tokio::task::JoinError;
 use tokio::time::Instant;
 
-use crate::adapters::config::ConfigInputs;
-use crate::adapters::file_aof::{BackupDir, BackupError, BackupWritten};
-use crate::adapters::http::{Download, DownloadError, Remote};
-use crate::adapters::transfer::backup::RDB_NAME;
-use crate::app::daemon::errors::RunError;
-use crate::domain::PARTITIONS;
-
-use super::command_error::{CommandError, interrupted};
-use super::remote::{ADDR_HELP, Login, address};
+use crate::command_error::{CommandError, interrupted};
+use crate::remote::{ADDR_HELP, Login, address};
 
 /// How often a long backup reports its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The arguments of the command.
+/// The arguments of `lally backup`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 To restore a backup, start a node with 'lally --replay-log DIR'. In a partitioned cluster, \
@@ -92,7 +91,7 @@ async fn pipe(from: &Remote, out: &mut (dyn Write + Send)) -> Result<u64, Comman
         return Err(RunError::Usage(message.to_owned()).into());
     }
     let mut node = Download::begin(from).await.map_err(failed)?;
-    let mut shown = Shown::of(&node);
+    let mut shown = BackupProgress::of(&node);
     while let Some(piece) = node.next().await.map_err(failed)? {
         out.write_all(&piece)?;
         shown.show(piece.len());
@@ -103,10 +102,10 @@ async fn pipe(from: &Remote, out: &mut (dyn Write + Send)) -> Result<u64, Comman
 
 async fn fetch(dir: &Path, from: &Remote) -> Result<BackupWritten, RunError> {
     let dir = dir.to_owned();
-    // Before the node is asked for anything.
+    // Create the directory before contacting the node.
     let mut into = run_blocking(move || BackupDir::create(&dir)).await?.map_err(refused)?;
     let mut node = Download::begin(from).await.map_err(failed)?;
-    let mut shown = Shown::of(&node);
+    let mut shown = BackupProgress::of(&node);
     while let Some(piece) = node.next().await.map_err(failed)? {
         let length = piece.len();
         let written = run_blocking(move || into.write(&piece).map(|()| into)).await?;
@@ -116,7 +115,7 @@ async fn fetch(dir: &Path, from: &Remote) -> Result<BackupWritten, RunError> {
     run_blocking(move || into.finish()).await?.map_err(refused)
 }
 
-/// Runs blocking work on another thread than the one that waits for the network.
+/// Runs blocking work on another thread, so that it does not stall the network.
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, RunError> {
@@ -140,13 +139,13 @@ fn no_backup(reason: impl std::fmt::Display) -> RunError {
 }
 
 /// The progress of a backup.
-struct Shown {
+struct BackupProgress {
     bytes: u64,
     expected: Option<u64>,
     next: Instant,
 }
 
-impl Shown {
+impl BackupProgress {
     fn of(node: &Download) -> Self {
         Self { bytes: 0, expected: node.expected_bytes(), next: Instant::now() + PROGRESS_INTERVAL }
     }
@@ -175,7 +174,7 @@ impl Shown {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::app::cli::{Command, CommandLine};
+    use crate::{Command, CommandLine};
     use clap::Parser;
 
     fn read(args: &[&str]) -> Result<(BackupArgs, ConfigInputs), clap::Error> {
@@ -186,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_made_of_the_node_that_is_named_or_configured() {
+    fn backup_uses_given_or_configured_node() {
         for (args, expected) in [
             (&["d"][..], "127.0.0.1:3000"),
             (&["--from", "[::1]:3000", "d"], "[::1]:3000"),

@@ -1,42 +1,30 @@
-//! Runs the commands of the binary, which do not run a node.
+//! Runs the subcommands of the binary: everything except running a node.
 
 use std::io::{self, Write};
 
-use futures_util::future::LocalBoxFuture;
+use lally_config::ConfigInputs;
+use lally_daemon::RunError;
 
-use crate::adapters::config::ConfigInputs;
-use crate::app::daemon::errors::RunError;
-
-use super::command_error::CommandError;
-use super::command_line::Command;
-use super::log_command::LogCommand;
-use super::{
-    ask, backup, bench, config_command, layout, log_check, log_dump, log_import, log_repair,
-    manual, secrets, transfer, watch,
+use crate::command_error::CommandError;
+use crate::command_line::Command;
+use crate::log::command::LogCommand;
+use crate::log::{
+    check as log_check, dump as log_dump, import as log_import, repair as log_repair,
 };
+use crate::{backup, bench, config_command, layout, manual, requests, secrets, transfer, watch};
 
-/// Carries out a command, and writes its output to `out`, which may be a terminal. If the reader closes the output
+/// Executes a command, and writes its output to `out`, which may be a terminal. If the reader closes the output
 /// early, the command ends quietly. A configuration is read only if the command needs it.
 ///
 /// # Errors
 /// [`RunError`] says what is wrong, with the exit code.
-pub fn perform<'a>(
-    command: Command,
-    inputs: &'a ConfigInputs,
-    is_terminal: bool,
-    out: &'a mut (dyn Write + Send),
-) -> LocalBoxFuture<'a, Result<(), RunError>> {
-    // Boxed, or the binary would compile all commands a second time.
-    Box::pin(carry_out_and_flush(command, inputs, is_terminal, out))
-}
-
-async fn carry_out_and_flush(
+pub(crate) async fn perform(
     command: Command,
     inputs: &ConfigInputs,
     is_terminal: bool,
     out: &mut (dyn Write + Send),
 ) -> Result<(), RunError> {
-    let done = carry_out(command, inputs, is_terminal, out).await;
+    let done = dispatch(command, inputs, is_terminal, out).await;
     let flushed = out.flush().map_err(CommandError::from);
     match done.and(flushed) {
         Ok(()) => Ok(()),
@@ -48,14 +36,14 @@ async fn carry_out_and_flush(
     }
 }
 
-async fn carry_out(
+async fn dispatch(
     command: Command,
     inputs: &ConfigInputs,
     is_terminal: bool,
     out: &mut (dyn Write + Send),
 ) -> Result<(), CommandError> {
     match command {
-        Command::Ask(question) => ask::ask(question, inputs, is_terminal, out).await,
+        Command::Client(request) => requests::run(request, inputs, is_terminal, out).await,
         Command::Layout(args) => layout::layout(args, inputs, out).await,
         Command::Import(args) => transfer::import(args, inputs, out).await,
         Command::Export(args) => transfer::export(args, inputs, is_terminal, out).await,
@@ -78,7 +66,7 @@ async fn carry_out(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::app::cli::CommandLine;
+    use crate::CommandLine;
     use clap::Parser;
 
     #[tokio::test]

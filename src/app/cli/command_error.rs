@@ -2,15 +2,15 @@
 
 use std::io;
 
-use crate::adapters::config::ConfigError;
-use crate::adapters::data_dir::DataDirError;
-use crate::app::daemon::errors::RunError;
-use crate::ports::{LogError, MetadataError};
+use lally_adapters::data_dir::DataDirError;
+use lally_config::ConfigError;
+use lally_daemon::RunError;
+use lally_ports::{LogError, MetadataError};
 
 /// Why a command ended early.
 #[derive(Debug)]
 pub(crate) enum CommandError {
-    /// Its output could not be written.
+    /// The command's output could not be written.
     Output(io::Error),
     Failed(RunError),
 }
@@ -28,7 +28,7 @@ impl From<RunError> for CommandError {
 }
 
 impl From<LogError> for CommandError {
-    /// Only gives the reason, because there is no running node whose log has failed.
+    /// Converts a log error. Only the reason is shown, because there is no running node whose log has failed.
     fn from(error: LogError) -> Self {
         Self::Failed(match error {
             LogError::Corrupt { .. } => RunError::Damaged(error.to_string()),
@@ -56,7 +56,7 @@ impl From<MetadataError> for CommandError {
     }
 }
 
-/// Resolves when the process is interrupted. If that cannot be detected, an interrupt ends the process.
+/// Completes on Ctrl-C. If no handler can be installed, it never completes, and Ctrl-C ends the process.
 pub(crate) async fn interrupted() {
     if tokio::signal::ctrl_c().await.is_err() {
         std::future::pending::<()>().await;

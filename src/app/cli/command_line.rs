@@ -1,19 +1,18 @@
-//! `CommandLine`: what can be typed after `lally`.
+//! `CommandLine`: the arguments and subcommands of `lally`.
 
 use clap::{Parser, Subcommand};
+use lally_config::Flags;
 
-use crate::adapters::config::Flags;
-
-use super::ask::Question;
-use super::backup::BackupArgs;
-use super::bench::BenchArgs;
-use super::config_command::ConfigCommand;
-use super::layout::LayoutArgs;
-use super::log_command::LogCommand;
-use super::manual::ManualCommand;
-use super::secrets::{TlsCommand, TokenCommand};
-use super::transfer::{ExportArgs, ImportArgs};
-use super::watch::WatchArgs;
+use crate::backup::BackupArgs;
+use crate::bench::BenchArgs;
+use crate::config_command::ConfigCommand;
+use crate::layout::LayoutArgs;
+use crate::log::command::LogCommand;
+use crate::manual::ManualCommand;
+use crate::requests::ClientCommand;
+use crate::secrets::{TlsCommand, TokenCommand};
+use crate::transfer::{ExportArgs, ImportArgs};
+use crate::watch::WatchArgs;
 
 const EXAMPLES: &str = "\
 Settings can also come from the configuration file and the environment: --http-port 3000 is
@@ -48,6 +47,7 @@ docs/operations.md how to solve problems.";
 /// Lally, a distributed in-memory key-value database. Without a command, it runs a node.
 #[derive(Debug, Parser)]
 #[command(
+    name = "lally",
     version,
     after_help = EXAMPLES,
     max_term_width = 100,
@@ -67,10 +67,10 @@ pub struct CommandLine {
 pub enum Command {
     /// `lally get` and the other requests to a node.
     #[command(flatten)]
-    Ask(Question),
+    Client(ClientCommand),
     /// Shows and changes which nodes hold which partitions.
     Layout(LayoutArgs),
-    /// Writes data from Redis, from its files, or from lines of JSON.
+    /// Imports data from a running Redis, from its files, or from lines of JSON.
     Import(ImportArgs),
     /// Prints data as lines of JSON, or as an RDB file.
     Export(ExportArgs),
@@ -100,9 +100,9 @@ pub enum Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::config::ConfigInputs;
     use clap::CommandFactory;
     use clap::error::ErrorKind;
+    use lally_config::ConfigInputs;
 
     fn read(args: &[&str]) -> Result<CommandLine, clap::Error> {
         CommandLine::try_parse_from(["lally"].iter().chain(args))
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn every_help_has_examples_that_are_understood_and_says_how_it_ends() {
+    fn every_help_has_valid_examples_and_exit_codes() {
         let mut examples = 0;
         walk(&CommandLine::command(), &["lally".to_owned()], &mut |command, words| {
             if command.has_subcommands() && words.len() > 1 {
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_for_a_node_has_the_configuration_of_the_node() {
+    fn log_import_uses_node_configuration() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lally.yml");
         std::fs::write(&file, "cluster_name: blue\n").unwrap();

@@ -3,11 +3,10 @@
 use std::io::Write;
 
 use clap::{Arg, Subcommand};
+use lally_config::{ConfigInputs, Flags, ShowForm};
+use lally_daemon::check_files;
 
-use crate::adapters::config::{ConfigInputs, Flags, ShowForm};
-use crate::app::daemon::named_files::read_files;
-
-use super::command_error::CommandError;
+use crate::command_error::CommandError;
 
 /// The commands for the configuration.
 #[derive(Debug, Subcommand)]
@@ -65,7 +64,7 @@ pub(crate) fn config(
     let (config, settings) = inputs.load()?;
     let text = match *command {
         ConfigCommand::Check => {
-            read_files(&config)?;
+            check_files(&config)?;
             settings.validation_summary()
         }
         ConfigCommand::Show { with_sources, json } => {
@@ -78,11 +77,11 @@ pub(crate) fn config(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::app::cli::{Command, CommandLine};
+    use crate::{Command, CommandLine};
     use clap::Parser;
 
     #[test]
-    fn the_commands_print_what_a_node_with_the_same_flags_has() {
+    fn config_commands_match_node_with_same_flags() {
         let printed = |args: &[&str]| {
             let args = ["lally", "config"].iter().chain(args);
             let CommandLine { flags, command } = CommandLine::try_parse_from(args).unwrap();

@@ -7,13 +7,12 @@ use std::path::{Path, PathBuf};
 use clap::{CommandFactory, Subcommand};
 use clap_complete::{Shell, generate};
 use clap_mangen::Man;
+use lally_daemon::RunError;
 
-use crate::app::daemon::errors::RunError;
+use crate::command_error::CommandError;
+use crate::command_line::CommandLine;
 
-use super::command_error::CommandError;
-use super::command_line::CommandLine;
-
-/// The commands about the commands.
+/// The commands that generate shell completions and man pages.
 #[derive(Debug, Subcommand)]
 pub enum ManualCommand {
     /// Prints a completion script for a shell.
@@ -28,7 +27,7 @@ Exit codes: 0 printed; 2 usage.
 
 See also: docs/commands.md")]
     Completions {
-        /// Which shell.
+        /// The shell to generate the script for.
         shell: Shell,
     },
     /// Prints the man page of lally, or writes one for each command into a directory.
@@ -70,7 +69,7 @@ pub(crate) fn manual(
     Ok(())
 }
 
-/// Writes the pages of a command and of those below it.
+/// Writes the man pages of a command and its subcommands.
 fn write_pages(command: &clap::Command, dir: &Path) -> Result<(), CommandError> {
     let page = Man::new(command.clone());
     let written = page.generate_to(dir);
@@ -96,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shell_gets_a_script_that_knows_the_commands_and_the_flags() {
+    fn completion_scripts_list_commands_and_flags() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish, Shell::Elvish, Shell::PowerShell] {
             let script = printed(ManualCommand::Completions { shell });
             for word in COMMANDS.into_iter().chain(["http-port", "sources", "dump"]) {
@@ -106,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_a_page_of_its_own() {
+    fn every_command_has_man_page() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(printed(ManualCommand::Man { dir: Some(dir.path().join("man1")) }), "");
         let pages = fs::read_dir(dir.path().join("man1")).unwrap().map(|page| page.unwrap().path());
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_directory_it_is_the_page_of_the_node() {
+    fn man_without_dir_prints_main_page() {
         let page = printed(ManualCommand::Man { dir: None });
         assert!(page.contains("lally\\-status(1)") && page.contains("\\-\\-http\\-port"), "{page}");
     }

@@ -1,14 +1,13 @@
-//! Keys and members on the command line. They are any bytes.
+//! Keys and members on the command line. They can be arbitrary bytes.
 //!
-//! A list has one name per line. So a name that is not plain text is printed in double quotes, with escapes. With `--quoted`,
-//! commands take it back in that form. That is also the only way to name a key with a zero byte.
+//! Listings have one name per line. So a name that is not plain text is printed in double quotes, with escapes.
+//! With `--quoted`, commands accept that form. It is also the only way to name a key with a zero byte.
 
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
 
 use clap::Args;
-
-use crate::app::daemon::errors::RunError;
+use lally_daemon::RunError;
 
 const QUOTED_HELP: &str =
     r#"A name in double quotes has escapes, as lists print it: \n \r \t \" \\ \xff"#;
@@ -22,7 +21,7 @@ pub struct KeyArgument {
     pub(crate) quoted: bool,
 }
 
-/// The keys of a command.
+/// The key prefix that selects the keys of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct PrefixArgument {
     /// Only keys that begin with this.
@@ -44,7 +43,7 @@ impl PrefixArgument {
     }
 }
 
-/// The bytes that an argument stands for.
+/// Converts an argument to bytes. With `may_be_quoted`, decodes a name in double quotes.
 pub(crate) fn read(argument: &OsStr, may_be_quoted: bool) -> Result<Vec<u8>, RunError> {
     match argument.as_encoded_bytes() {
         [b'"', rest @ ..] if may_be_quoted => unquote(rest).ok_or_else(|| {
@@ -56,7 +55,7 @@ pub(crate) fn read(argument: &OsStr, may_be_quoted: bool) -> Result<Vec<u8>, Run
     }
 }
 
-/// Plain text as it is, and anything else in quotes.
+/// Formats a name for output: plain text unchanged, and anything else quoted and escaped.
 pub(crate) fn shown(bytes: &[u8]) -> Cow<'_, str> {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.starts_with('"') && !text.contains(char::is_control) => text.into(),
@@ -79,7 +78,7 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
     out + "\""
 }
 
-/// Reads what follows the first quote.
+/// Decodes a quoted name, starting after the opening quote. Returns `None` if it is invalid.
 fn unquote(mut text: &[u8]) -> Option<Vec<u8>> {
     let digit = |byte: &u8| u8::try_from(char::from(*byte).to_digit(16)?).ok();
     let mut out = Vec::new();
@@ -104,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_is_shown_on_one_line_and_read_back() {
+    fn names_print_on_one_line_and_round_trip() {
         for name in (0..=u16::MAX).map(u16::to_be_bytes) {
             let line = shown(&name);
             assert!(!line.contains(char::is_control));

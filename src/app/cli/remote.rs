@@ -6,11 +6,10 @@ use std::path::PathBuf;
 use std::slice;
 
 use clap::Args;
-
-use crate::adapters::config::{ConfigError, ConfigInputs, Flags, SeedAddr};
-use crate::adapters::http::Remote;
-use crate::adapters::tls;
-use crate::app::daemon::errors::RunError;
+use lally_adapters::tls;
+use lally_config::{ConfigError, ConfigInputs, Flags, SeedAddr};
+use lally_daemon::RunError;
+use lally_http::Remote;
 
 /// The environment variable with the address of the node.
 const ADDR_VARIABLE: &str = "LALLY_ADDR";
@@ -40,8 +39,8 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    /// The nodes at these addresses. If there are none, it is the node that the environment or the local configuration
-    /// names. `option` is the name of the option for addresses.
+    /// Returns the nodes at these addresses. Without addresses, returns the node that the environment or the local
+    /// configuration names. `option` is the name of the address option, for error messages.
     pub(crate) fn remotes(
         &self,
         addrs: &[String],
@@ -49,7 +48,11 @@ impl Login {
         inputs: &ConfigInputs,
     ) -> Result<Vec<Remote>, RunError> {
         let mut ca = self.ca.clone().or_else(|| inputs.variable("LALLY_CA").map(PathBuf::from));
-        let here = if addrs.is_empty() { Some(node_here(option, inputs, &mut ca)?) } else { None };
+        let here = if addrs.is_empty() {
+            Some(default_node_address(option, inputs, &mut ca)?)
+        } else {
+            None
+        };
         let trusted = ca.as_deref().map(|ca| tls::trusting(Some(ca))).transpose();
         let trusted = trusted.map_err(|error| RunError::Usage(format!("--ca: {error}")))?;
         let token = self.token(inputs)?;
@@ -57,7 +60,7 @@ impl Login {
         let remote = |addr: &String| {
             let remote = Remote::new(addr).in_tls(trusted.clone());
             let Some(token) = &token else { return Ok(remote) };
-            if !is_trusted && !is_here(remote.host()) {
+            if !is_trusted && !is_loopback_host(remote.host()) {
                 return Err(RunError::Usage(format!(
                     "the token would go to {addr} in the clear; set --ca to the CA of the node's certificate, \
                      or LALLY_INSECURE=true if you trust the network"
@@ -70,7 +73,7 @@ impl Login {
         addrs.iter().chain(&here).map(remote).collect()
     }
 
-    /// The same for a command that takes only one address.
+    /// Returns the node at `addr`, or else the one that the environment or the local configuration names.
     pub(crate) fn remote(
         &self,
         addr: Option<&String>,
@@ -82,7 +85,8 @@ impl Login {
         remotes.into_iter().next().ok_or_else(|| RunError::Usage("no node address given".into()))
     }
 
-    /// The token, or the contents of the token file. The option comes before the environment.
+    /// Returns the token from the environment or from the token file.
+    /// The option takes precedence over the environment.
     fn token(&self, inputs: &ConfigInputs) -> Result<Option<String>, RunError> {
         let token = inputs.variable("LALLY_TOKEN").filter(|_| self.token_file.is_none());
         if token.is_some() {
@@ -105,7 +109,7 @@ pub(crate) fn address(text: &str) -> Result<String, String> {
 
 /// The address in the environment variable, or else the one in the local configuration. The latter also says whether
 /// the node uses TLS, and from which CA its certificate is.
-fn node_here(
+fn default_node_address(
     option: &str,
     inputs: &ConfigInputs,
     ca: &mut Option<PathBuf>,
@@ -132,8 +136,8 @@ fn node_here(
     Ok(SocketAddr::new(ip, config.http_port).to_string())
 }
 
-/// Whether a host is this machine. Names other than `localhost` are not trusted to be.
-fn is_here(host: &str) -> bool {
+/// Whether a host is this machine: a loopback address or `localhost`. Other names are not trusted.
+fn is_loopback_host(host: &str) -> bool {
     let ip = host.parse::<IpAddr>();
     host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
@@ -144,11 +148,11 @@ mod tests {
 
     fn inputs(flags: &[&str], env: &[(&str, &str)]) -> ConfigInputs {
         let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        ConfigInputs::new(Flags::parse(flags), env)
+        ConfigInputs::new(Flags::parse(flags).unwrap(), env)
     }
 
     #[test]
-    fn a_token_goes_to_another_host_in_the_clear_only_if_that_is_said() {
+    fn plaintext_token_to_remote_host_requires_opt_in() {
         let token = ("LALLY_TOKEN", "abc");
         let remote = |addr: &str, env: &[(&str, &str)]| {
             Login::default().remote(Some(&addr.to_owned()), "addr", &inputs(&[], env))
@@ -167,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_address_it_is_the_node_that_the_configuration_says() {
+    fn address_defaults_to_configured_node() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lally.yml");
         let remote = |yaml: &str, addr: Option<&str>, flags: &[&str], env: &[(&str, &str)]| {

@@ -5,18 +5,17 @@ use std::path::PathBuf;
 
 use clap::builder::RangedI64ValueParser;
 use clap::{Subcommand, value_parser};
+use lally_adapters::clock::SystemClock;
+use lally_adapters::tls::{Subject, TlsError};
+use lally_adapters::tokens::NewToken;
+use lally_adapters::{tls, tokens};
+use lally_config::{ConfigInputs, Flags};
+use lally_daemon::RunError;
+use lally_domain::Role;
+use lally_ports::Clock;
+use lally_resp as resp;
 
-use crate::adapters::clock::SystemClock;
-use crate::adapters::config::{ConfigInputs, Flags};
-use crate::adapters::resp;
-use crate::adapters::tls;
-use crate::adapters::tls::{Subject, TlsError};
-use crate::adapters::tokens::{self, NewToken};
-use crate::app::daemon::errors::RunError;
-use crate::domain::Role;
-use crate::ports::Clock;
-
-use super::command_error::CommandError;
+use crate::command_error::CommandError;
 
 /// The commands for tokens.
 #[derive(Debug, Subcommand)]

@@ -8,26 +8,25 @@ use clap::Args;
 use http_body_util::{BodyExt, Full};
 use hyper::header::HOST;
 use hyper::{Method, Request};
+use lally_config::ConfigInputs;
+use lally_daemon::RunError;
+use lally_http::{HttpClient, NodeResponse, Remote};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use tokio::time::{sleep, timeout};
 
-use crate::adapters::config::ConfigInputs;
-use crate::adapters::http::{Answered, HttpClient, Remote};
-use crate::app::daemon::errors::RunError;
+use crate::command_error::CommandError;
+use crate::names::PrefixArgument;
+use crate::remote::{ADDR_HELP, Login, address};
+use crate::requests::{ErrorResponse, escape_json_control_chars, parse_response};
 
-use super::ask::{ErrorAnswer, escape_json_control_chars, parse_response};
-use super::command_error::CommandError;
-use super::names::PrefixArgument;
-use super::remote::{ADDR_HELP, Login, address};
-
-/// The node sends something every 15 seconds.
+/// How long a silent connection is kept. The node sends something every 15 seconds.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(40);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before the next attempt to connect.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The arguments of the command.
+/// The arguments of `lally watch`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Prints a line of JSON for each change: the event (add, remove or expire), the key, and its value. \
@@ -106,7 +105,7 @@ async fn follow(
     if !status.is_success() {
         let body =
             body.collect().await.map(http_body_util::Collected::to_bytes).unwrap_or_default();
-        let refused = parse_response::<ErrorAnswer>(&Answered { status, body }).err();
+        let refused = parse_response::<ErrorResponse>(&NodeResponse { status, body }).err();
         return match refused {
             // The node is starting or stopping.
             Some(refused) if status.as_u16() == 503 => Ok(refused.to_string()),
@@ -134,7 +133,7 @@ async fn follow(
     }
 }
 
-/// Puts events together from the pieces that arrive.
+/// Parses server-sent events from the chunks of a response.
 #[derive(Default)]
 struct EventReader {
     rest: BytesMut,
@@ -143,7 +142,7 @@ struct EventReader {
 }
 
 impl EventReader {
-    /// The complete events after this piece, as lines of JSON.
+    /// Appends a chunk, and returns the events that are now complete, as lines of JSON.
     fn read(&mut self, piece: &[u8]) -> Vec<String> {
         self.rest.extend_from_slice(piece);
         let mut lines = Vec::new();
@@ -169,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_put_together_from_any_pieces() {
+    fn events_parse_at_any_chunk_size() {
         let text = "event: add\ndata: {\"key\":\"a\"}\n\n: still here\nid: 7\n\nevent: synced\ndata: {}\nid: 8\n\n";
         let expected = [r#"{"event":"add","key":"a"}"#, r#"{"event":"synced"}"#];
         for length in 1..text.len() {

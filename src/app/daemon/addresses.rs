@@ -9,12 +9,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, U
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lally_config::{AdvertiseAddr, Config, RedisPort, SeedAddr};
+use lally_resp::UnixSocket;
 use rustix::io::Errno;
 
-use crate::adapters::config::{AdvertiseAddr, Config, RedisPort, SeedAddr};
-use crate::adapters::resp::UnixSocket;
-
-use super::errors::RunError;
+use crate::errors::RunError;
 
 /// Timeout for resolving the names of all seeds at the start.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -23,7 +22,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Addresses {
     pub(crate) http: TcpListener,
     pub(crate) grpc: TcpListener,
-    /// For clients of Redis, with the actual port.
+    /// The listener for Redis clients, and its bound address.
     pub(crate) redis: Option<(TcpListener, SocketAddr)>,
     pub(crate) redis_cluster: Option<(TcpListener, SocketAddr)>,
     pub(crate) redis_socket: Option<UnixSocket>,
@@ -63,7 +62,7 @@ impl Addresses {
         let seeds = resolve(config).await;
         refuse_unreachable_seeds(config, &seeds)?;
         let advertised = config.advertise_addr.clone().unwrap_or_else(|| AdvertiseAddr {
-            host: host_for_others(config.bind, seeds.into_iter().flatten()).to_string(),
+            host: host_to_advertise(config.bind, seeds.into_iter().flatten()).to_string(),
             port: None,
         });
         let grpc_addr = advertised.with_port(grpc_bound.port());
@@ -105,7 +104,7 @@ fn refuse_unreachable_seeds(config: &Config, seeds: &[Vec<SocketAddr>]) -> Resul
 /// The number of connections that may wait to be accepted. The kernel's own limit (`somaxconn`) applies too.
 const BACKLOG: i32 = 4_096;
 
-/// Listens on a port that nobody has asked for.
+/// Listens on the default Redis port if it is free. Otherwise logs a warning.
 fn listen_if_free(ip: IpAddr, port: u16) -> Option<(TcpListener, SocketAddr)> {
     let listener = listen(ip, port, "--redis-port");
     if let Err(error) = &listener {
@@ -144,15 +143,15 @@ fn listen(
     Ok((listener, real))
 }
 
-/// Whether a program listens at this address of this machine.
+/// Whether a process on this machine listens at this address.
 fn accepts_connections(addr: SocketAddr) -> bool {
     let ip = if addr.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { addr.ip() };
     TcpStream::connect_timeout(&(ip, addr.port()).into(), Duration::from_millis(100)).is_ok()
 }
 
-/// The bind address, unless it is a wildcard. In that case, the local address of the route to a seed or,
-/// without one, of the default route.
-fn host_for_others(bind: IpAddr, seeds: impl Iterator<Item = SocketAddr>) -> IpAddr {
+/// The IP address to advertise: the bind address, unless it is a wildcard. In that case, the local address of the
+/// route to a seed or, without one, of the default route.
+fn host_to_advertise(bind: IpAddr, seeds: impl Iterator<Item = SocketAddr>) -> IpAddr {
     if !bind.is_unspecified() {
         return bind;
     }
@@ -190,7 +189,7 @@ async fn resolve(config: &Config) -> Vec<Vec<SocketAddr>> {
     join_all(config.seed_node.iter().map(lookup)).await
 }
 
-/// Asks the routing table. Connecting a UDP socket sends nothing.
+/// The local address that the routing table picks for `target`. Connecting a UDP socket sends nothing.
 fn local_address_towards(target: SocketAddr) -> io::Result<IpAddr> {
     let any: SocketAddr = if target.is_ipv4() {
         (Ipv4Addr::UNSPECIFIED, 0).into()
@@ -207,13 +206,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_local_address_towards_the_loopback_is_the_loopback() {
+    fn route_to_loopback_uses_loopback_address() {
         let towards = local_address_towards((Ipv4Addr::LOCALHOST, 9).into()).unwrap();
         assert!(towards.is_loopback());
     }
 
     #[test]
-    fn a_port_that_is_taken_on_one_interface_is_taken_for_all() {
+    fn wildcard_bind_fails_if_port_is_used_on_one_interface() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = taken.local_addr().unwrap().port();
         assert!(accepts_connections((Ipv4Addr::UNSPECIFIED, port).into()));
@@ -222,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_named_with_the_flag_that_changes_it() {
+    fn port_in_use_error_names_flag() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = taken.local_addr().unwrap().port();
         let refused = listen(Ipv4Addr::LOCALHOST.into(), port, "--http-port").unwrap_err();

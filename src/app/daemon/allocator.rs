@@ -12,35 +12,36 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lally_engine::Keyspace;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-use crate::app::Keyspace;
-
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The data has shrunk if it has lost a quarter of its peak, and at least so many bytes.
+/// Memory is released once the data has shrunk by a quarter of its peak, and by at least this many bytes.
 const MIN_FREED_BYTES: u64 = 4 << 20;
 
-/// The first round frees pages, and a later one returns them. No round is sure to reach every thread.
+/// The number of collection rounds after the data has shrunk. The first round frees pages, and a later one
+/// returns them. A single round may miss some threads.
 const ROUNDS: u32 = 24;
 
-/// Blocks are taken in one of so many rounds. They take free segments too, and those are only returned after they have rested.
+/// Large blocks are allocated only every nth round. They also occupy free segments, which are only returned after
+/// they have been idle for a while.
 const BLOCKS_EVERY: u32 = 3;
 
-/// How many allocations make mimalloc collect, and a size that counts.
+/// The number of allocations that makes mimalloc collect, and an allocation size that counts towards it.
 const ALLOCATIONS: (usize, usize) = (10_100, 2_048);
 
-/// The size of the blocks that reach every segment with free pages, and the most that one round takes.
+/// The size of the blocks that touch every segment with free pages, and the maximum number of blocks per round.
 const BLOCKS: (usize, u64) = (1 << 20, 4_096);
 
-/// How many of these blocks the present round takes.
+/// The number of large blocks that the current round allocates.
 static FREED_BLOCKS: AtomicU64 = AtomicU64::new(0);
 
-/// Rises with each round.
+/// The number of the current collection round.
 static ROUND: AtomicU32 = AtomicU32::new(0);
 
-/// Runs until it is dropped.
+/// Makes the allocator return free memory whenever the data has shrunk. Runs until it is dropped.
 pub(super) async fn release_freed_memory(store: Arc<Keyspace>) {
     let (mut peak, mut freed, mut rounds_left, tasks) = (0, 0, 0, TaskTracker::new());
     loop {

@@ -9,19 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use lally_clients::stats::metrics::{BackupTimes, Metrics};
+use lally_config::Config;
+use lally_domain::NodeId;
+use lally_file_aof::BackupDir;
+use lally_formats::backup;
+use lally_ports::ClientApi;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::adapters::clients::metrics::{BackupTimes, Metrics};
-use crate::adapters::config::Config;
-use crate::adapters::file_aof::BackupDir;
-use crate::adapters::transfer::backup;
-use crate::domain::NodeId;
-use crate::ports::ClientApi;
-
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
-/// How often the clock is read, and how long a failure delays the next attempt at most.
+/// How often the schedule checks the clock. `RETRY_AFTER` is the longest delay after a failed backup.
 const TICK: Duration = Duration::from_millis(250);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
@@ -34,13 +33,13 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// `None` without `backup_dir`.
+    /// The configured backup schedule. `None` without `backup_dir`.
     pub(super) fn of(config: &Config, node: NodeId) -> Option<Self> {
         let dir = config.backup_dir.clone()?;
         Some(Self { dir, node, interval: config.backup_interval, keep: config.backup_keep })
     }
 
-    /// Never returns. Dropping the future discards a backup that is not complete.
+    /// Makes backups on schedule, and never returns. Dropping the future discards an incomplete backup.
     pub(super) async fn run(self, api: Arc<dyn ClientApi>, metrics: Arc<Metrics>) {
         let (this, started) = (self.clone(), Timestamp::now());
         let found = spawn_blocking(move || this.backups()).await.unwrap_or_default();
@@ -96,7 +95,7 @@ impl Schedule {
         found
     }
 
-    /// The backup that was just made stays, also if the clock has gone back.
+    /// Deletes old and incomplete backups. Always keeps `newest`, even if the clock has gone back.
     fn prune(&self, newest: &Path) {
         let mut room = 1..self.keep;
         for (_, path) in self.backups().into_iter().rev().filter(|(_, path)| path != newest) {

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_raised_as_far_as_the_system_accepts_and_never_lowered() {
+    fn limit_is_raised_to_accepted_maximum_and_never_lowered() {
         for (soft, hard, accepted, needed, raised) in [
             (1_024, Some(500_000), 500_000, 5_000, 500_000),
             (1_024, Some(1_024), 1_024, 5_000, 1_024),

@@ -4,13 +4,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use crate::adapters::config::ConfigError;
-use crate::adapters::data_dir::DataDirError;
-use crate::adapters::transfer::redis_files::is_from_redis;
-use crate::app::IdentityError;
-use crate::ports::LogError;
+use lally_adapters::data_dir::DataDirError;
+use lally_config::ConfigError;
+use lally_engine::IdentityError;
+use lally_formats::redis_files::is_from_redis;
+use lally_ports::LogError;
 
-/// Why a node did not start, or did not end on request.
+/// Why a node failed to start, or stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The configuration is wrong. Nothing was changed.
@@ -53,7 +53,7 @@ pub enum RunError {
     /// A command cannot reach its node.
     #[error("{0}")]
     Unreachable(String),
-    /// An import has left keys out, or would. It has listed them.
+    /// An import skipped keys, or would skip them. It has listed them.
     #[error("{0}")]
     Incomplete(String),
     /// A server ended unexpectedly.
@@ -94,9 +94,11 @@ impl From<DataDirError> for RunError {
     }
 }
 
-/// Reports a log that does not exist, or is from Redis, as an error of the user. `setting` says where the path was given. A disk
-/// failure is not the user's error.
-pub(crate) fn refuse_missing(log: &Path, setting: &str) -> Result<(), RunError> {
+/// Checks that `log` exists and is not data of Redis. `setting` says where the path was given.
+///
+/// # Errors
+/// [`RunError::Usage`] for a wrong path, and [`RunError::Log`] for a disk failure.
+pub fn refuse_missing(log: &Path, setting: &str) -> Result<(), RunError> {
     use io::ErrorKind as Kind;
     let path = log.display();
     if is_from_redis(log) {
@@ -123,7 +125,7 @@ fn recovery_hint(error: &LogError) -> String {
     format!(
         "\n\nThe log was not changed. Choose one:\n  \
          lally log check {dir}\n      shows what is damaged\n  \
-         --recover-from-peers\n      starts the node and gets the data from the other members; the log is moved aside\n  \
+         --recover-from-peers\n      starts the node and gets the data from the other nodes; the log is moved aside\n  \
          lally log repair {dir}\n      keeps the intact records and lists what is lost; the log is moved aside\n  \
          --replay-log PATH\n      starts the node with an intact copy of the log; --fresh starts it with an empty one"
     )
@@ -135,7 +137,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn a_log_that_is_not_there_is_a_mistake_and_one_that_cannot_be_looked_at_is_a_failure() {
+    fn missing_log_is_usage_error_and_unreadable_log_is_failure() {
         let dir = tempfile::tempdir().unwrap();
         let (file, ring) = (dir.path().join("1.log"), dir.path().join("ring"));
         fs::write(&file, "").unwrap();

@@ -3,21 +3,19 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use lally_adapters::clock::SystemClock;
+use lally_adapters::hooks::{OutboxError, PolicyHook, Secret, WebhookHook, WebhookOptions};
+use lally_adapters::{hooks, tls};
+use lally_config::{Config, PolicyRuleConfig, WebhookConfig};
+use lally_domain::{KeyFilter, Policy, PolicyRule};
+use lally_ports::Hook;
 use tokio_rustls::rustls::ClientConfig;
 
-use crate::adapters::clock::SystemClock;
-use crate::adapters::config::{Config, PolicyRuleConfig, WebhookConfig};
-use crate::adapters::hooks;
-use crate::adapters::hooks::{OutboxError, PolicyHook, Secret, WebhookHook, WebhookOptions};
-use crate::adapters::tls;
-use crate::domain::{KeyFilter, Policy, PolicyRule};
-use crate::ports::Hook;
+use crate::errors::RunError;
+use crate::reload::{Prepared, Reloadable};
+use crate::storage::Storage;
 
-use super::errors::RunError;
-use super::reload::{Prepared, Reloadable};
-use super::storage::Storage;
-
-/// What is known about the hooks before the data directory is opened.
+/// The configured hooks, as far as they can be prepared before the data directory is opened.
 pub(crate) struct HookPlan {
     ready: Vec<Arc<dyn Hook>>,
     webhooks: Vec<(WebhookConfig, Secret, Option<Arc<ClientConfig>>)>,

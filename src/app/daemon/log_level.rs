@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
+use lally_ports::LogLevel;
 use parking_lot::Mutex;
-
-use crate::ports::LogLevel;
 
 /// Sets the filter for log messages, in the format of `log_level`.
 pub type SetLogLevel = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
@@ -16,7 +15,7 @@ pub(crate) struct LogSwitch {
 }
 
 impl LogSwitch {
-    /// For a process that logs at this level, in the format of `log_level`.
+    /// Creates a switch for a process that logs at level `current`, in the format of `log_level`.
     pub(crate) fn new(set: SetLogLevel, current: &str) -> Self {
         Self { set, current: Mutex::new(current.to_owned()) }
     }

@@ -1,10 +1,10 @@
 //! Reads the files that a configuration names: tokens, certificates, secrets.
 
-use crate::adapters::config::Config;
+use lally_config::Config;
 
-use super::errors::RunError;
-use super::hooks::HookPlan;
-use super::security::Credentials;
+use crate::errors::RunError;
+use crate::hooks::HookPlan;
+use crate::security::Credentials;
 
 /// Reads every file that the configuration names, as at a start. Changes nothing.
 ///
@@ -20,4 +20,12 @@ pub(crate) fn read_files(config: &Config) -> Result<(Credentials, HookPlan), Run
             Err(RunError::Usage(mistakes.join("\nerror: ")))
         }
     }
+}
+
+/// Checks that the tokens, certificates and secrets that the configuration names can be read. Changes nothing.
+///
+/// # Errors
+/// [`RunError::Usage`], with what is wrong with each file.
+pub fn check_files(config: &Config) -> Result<(), RunError> {
+    read_files(config).map(drop)
 }

@@ -6,14 +6,13 @@
 
 use std::sync::Arc;
 
+use lally_config::{Changes, Config, ConfigInputs, Settings, ShowForm};
+use lally_engine::LiveSettings;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::adapters::config::{Changes, Config, ConfigInputs, Settings, ShowForm};
-use crate::app::LiveSettings;
-
-use super::log_level::LogSwitch;
+use crate::log_level::LogSwitch;
 
 /// Something that can change its settings, or the files that they name, while the node runs.
 pub(crate) trait Reloadable: Send + Sync {
@@ -27,7 +26,7 @@ pub(crate) trait Reloadable: Send + Sync {
 
 /// A change that is ready to be made.
 pub(crate) struct Prepared {
-    /// What is new, in a few words for the log, unless it is the value of a setting.
+    /// A short description of the change for the log. `None` if only the values of settings change.
     pub(crate) news: Option<String>,
     /// Makes the change. Must not block.
     pub(crate) commit: Box<dyn FnOnce() + Send>,
@@ -52,7 +51,7 @@ pub(crate) struct Reloader {
 }
 
 impl Reloader {
-    /// For a node that runs with these settings. `log` is its log level, and `live` counts its reloads.
+    /// Creates a reloader for a node with these settings. `log` is its log level, and `live` counts its reloads.
     pub(crate) fn new(
         origin: ConfigInputs,
         settings: Settings,
@@ -104,8 +103,10 @@ impl Reloader {
         }
     }
 
+    /// Reloads the configuration and applies it.
+    ///
     /// # Errors
-    /// All mistakes. Nothing was changed.
+    /// All problems found in the configuration. Nothing was changed.
     fn try_reload(&self) -> Result<(), Vec<String>> {
         let (config, new) = self.origin.load().map_err(|error| error.0)?;
         // Not held while files are read, because requests show the settings. Reloads run one at a time.
@@ -150,8 +151,8 @@ fn report(changes: &Changes, news: impl Iterator<Item = String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::config::Flags;
-    use crate::app::{NodeSettings, RequestLimits};
+    use lally_config::Flags;
+    use lally_engine::{NodeSettings, RequestLimits};
     use std::path::Path;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -173,7 +174,7 @@ mod tests {
 
     /// A reloader for a file, with two parts. The second part refuses large values.
     fn reloader(file: &Path) -> (Reloader, Arc<AtomicUsize>, Arc<AtomicUsize>) {
-        let flags = Flags::parse(&["--config", file.to_str().unwrap()]);
+        let flags = Flags::parse(&["--config", file.to_str().unwrap()]).unwrap();
         let origin = ConfigInputs::new(flags, []);
         let (_, settings) = origin.load().unwrap();
         let live = LiveSettings::new(RequestLimits::from(&NodeSettings::new("c", "a", "b")));
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_takes_effect_in_every_part_or_in_none() {
+    fn reload_applies_to_all_parts_or_none() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lally.yml");
         std::fs::write(&file, "").unwrap();
@@ -218,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_a_restart_does_not_stop_the_rest() {
+    fn restart_only_setting_does_not_block_reload() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lally.yml");
         std::fs::write(&file, "").unwrap();

@@ -5,12 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::adapters::config::{Config, RedisReads};
-use crate::adapters::http::{ClientOptions, LiveOptions};
-use crate::app::{LiveSettings, RequestLimits};
-use crate::domain::MemoryLimit;
+use lally_config::{Config, RedisReads};
+use lally_domain::MemoryLimit;
+use lally_engine::{LiveSettings, RequestLimits};
+use lally_http::{ClientOptions, LiveOptions};
 
-use super::reload::{Prepared, Reloadable};
+use crate::reload::{Prepared, Reloadable};
 
 /// How long requests in flight may take after the node was asked to stop.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);

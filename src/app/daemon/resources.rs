@@ -1,8 +1,7 @@
-//! Says at the start how much memory and disk space the node has.
+//! Logs at startup how much memory and disk space the node has.
 
-use crate::adapters::config::{Config, available_memory};
-use crate::adapters::file_aof::FileAof;
-use crate::ports::NodeStats;
+use lally_config::{Config, available_memory};
+use lally_ports::NodeStats;
 
 /// Logs the memory limit of the data, and warns if the process may not have that much memory.
 pub(crate) fn report_memory(config: &Config) {
@@ -21,11 +20,11 @@ pub(crate) fn report_memory(config: &Config) {
 }
 
 /// Logs the free space on the disk of the log, and warns if it is not enough for a compaction.
-pub(crate) fn report_space(log: &FileAof, held: &NodeStats) {
+pub(crate) fn report_space(free_bytes: Option<u64>, held: &NodeStats) {
     let log_sizes = held.log.log_sizes(&held.store);
-    let Some(free_bytes) = log.free_bytes() else { return };
+    let Some(free_bytes) = free_bytes else { return };
     let (log_bytes, compaction_bytes) = (log_sizes.log_bytes, log_sizes.live_bytes());
-    if log_sizes.lacks_space_to_compact(free_bytes) {
+    if log_sizes.needs_space_to_compact(free_bytes) {
         tracing::warn!(
             free_bytes,
             compaction_bytes,

@@ -9,38 +9,38 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::{BoxFuture, join};
+use lally_adapters::clock::SystemClock;
+use lally_adapters::dash_store::DashStore;
+use lally_adapters::swim;
+use lally_adapters::systemd::{Milestone, ServiceManager};
+use lally_config::{Config, ConfigInputs, Settings};
+use lally_domain::NodeId;
+use lally_engine::{Node, NodeParts, NodeSettings};
+use lally_grpc::{Dial, GrpcOptions, GrpcPeers, ServerOptions};
+use lally_http::{LiveOptions, Shutdown};
+use lally_ports::PeerTransport;
+use lally_raft::RaftConsensus;
+use lally_resp::RedisExecutor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use {lally_grpc as grpc, lally_http as http, lally_resp as resp};
 
-use crate::adapters::clock::SystemClock;
-use crate::adapters::config::{Config, ConfigInputs, Settings};
-use crate::adapters::dash_store::DashStore;
-use crate::adapters::grpc;
-use crate::adapters::grpc::{Dial, GrpcOptions, GrpcPeers, ServerOptions};
-use crate::adapters::http;
-use crate::adapters::http::{LiveOptions, Shutdown};
-use crate::adapters::raft::RaftConsensus;
-use crate::adapters::resp;
-use crate::adapters::resp::RedisPrograms;
-use crate::adapters::swim;
-use crate::adapters::systemd::{Milestone, ServiceManager};
-use crate::app::{Node, NodeParts, NodeSettings};
-use crate::domain::NodeId;
-
-use super::addresses::Addresses;
-use super::allocator::release_freed_memory;
-use super::backups::Schedule;
-use super::descriptors::raise_limit;
-use super::errors::RunError;
-use super::hooks::HookPlan;
-use super::log_level::{LogSwitch, SetLogLevel};
-use super::named_files::read_files;
-use super::reload::{Reloadable, Reloader};
-use super::reloadables::{self, DRAIN_TIMEOUT, http_options, request_limits};
-use super::resources::{report_memory, report_space};
-use super::security::{Credentials, upgrade_incoming, upgrade_outgoing};
-use super::storage::Storage;
-use super::telemetry::Telemetry;
+use crate::adapters::Adapters;
+use crate::addresses::Addresses;
+use crate::allocator::release_freed_memory;
+use crate::backups::Schedule;
+use crate::descriptors::raise_limit;
+use crate::errors::RunError;
+use crate::hooks::HookPlan;
+use crate::log_level::{LogSwitch, SetLogLevel};
+use crate::named_files::read_files;
+use crate::reload::{Reloadable, Reloader};
+use crate::reloadables;
+use crate::reloadables::{DRAIN_TIMEOUT, http_options, request_limits};
+use crate::resources::{report_memory, report_space};
+use crate::security::{Credentials, upgrade_incoming, upgrade_outgoing};
+use crate::storage::Storage;
+use crate::telemetry::Telemetry;
 
 /// How long a stop waits for the last open connections.
 const CONNECTION_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -74,7 +74,8 @@ pub struct Reloading {
     pub set_log_level: SetLogLevel,
 }
 
-/// Runs a node until it is asked to stop, and reports its status to `manager`.
+/// Runs a node until it is asked to stop, and reports its status to `manager`. For programs that have their own
+/// runtime, logging and signal handling. Others call [`serve`](crate::serve).
 ///
 /// The node is reported as up once nothing in it can fail to start: the log is read and both ports are
 /// served. Whether clients should use it (`/readyz`) may depend on other nodes. That is only reported as
@@ -85,23 +86,25 @@ pub struct Reloading {
 pub fn run<'a>(
     config: Config,
     reloading: Reloading,
+    adapters: Adapters,
     signals: &'a mut dyn Signals,
     manager: &'a ServiceManager,
 ) -> BoxFuture<'a, Result<(), RunError>> {
-    // Boxed, or the binary would compile all of this a second time.
-    Box::pin(run_until_stopped(config, reloading, signals, manager))
+    // Boxed, or the caller would compile all of this a second time.
+    Box::pin(run_until_stopped(config, reloading, adapters, signals, manager))
 }
 
 async fn run_until_stopped(
     config: Config,
     reloading: Reloading,
+    adapters: Adapters,
     signals: &mut dyn Signals,
     manager: &ServiceManager,
 ) -> Result<(), RunError> {
     manager.tell(None, "reading the log").await;
-    // A signal stops a starting node at once, because it has served nobody yet.
+    // A signal stops a starting node at once, because it has not served any request yet.
     let (running, is_outdated) = {
-        let mut starting = pin!(start(config, reloading));
+        let mut starting = pin!(start(config, reloading, adapters));
         let mut is_outdated = false;
         loop {
             tokio::select! {
@@ -159,24 +162,33 @@ async fn asked_to_stop(signals: &mut dyn Signals) {
     while signals.next().await != Signal::Stop {}
 }
 
-async fn start(config: Config, reloading: Reloading) -> Result<Running, RunError> {
+async fn start(
+    config: Config,
+    reloading: Reloading,
+    mut adapters: Adapters,
+) -> Result<Running, RunError> {
     tracing::info!(version = %env!("CARGO_PKG_VERSION"), "starting");
     let addresses = Addresses::open(&config).await?;
     raise_limit(config.max_connections.saturating_add(config.max_peer_connections));
     let (credentials, hooks) = read_files(&config)?;
+    if adapters.network.is_some() && credentials.peers.is_some() {
+        return Err(RunError::Usage(
+            "TLS between nodes needs the built-in gRPC transport, but this program has its own; start it without the peer certificates".into(),
+        ));
+    }
     credentials.report(&config);
-    let storage = Storage::open(&config).await?;
+    let storage = Storage::open(&config, adapters.log.take()).await?;
     tracing::info!(path = %config.data_dir.display(), "data directory");
     report_memory(&config);
-    Running::start(&config, addresses, credentials, hooks, storage, reloading).await
+    Running::start(&config, addresses, credentials, hooks, storage, reloading, adapters).await
 }
 
 /// Whether the node leaves the cluster when it stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ShutdownMode {
-    /// It tells the peers that it has left.
+    /// The node announces to its peers that it has left.
     Leave,
-    /// It failed, and stays a member. If it left, the rest could outvote a write that few have acknowledged.
+    /// The node failed, and stays in the cluster. If it left, the rest could outvote a write that few acknowledged.
     Stay,
 }
 
@@ -200,33 +212,31 @@ impl Running {
         hooks: HookPlan,
         storage: Storage,
         reloading: Reloading,
+        adapters: Adapters,
     ) -> Result<Self, RunError> {
         let id = storage.metadata.id;
         let random_seed = rand::random();
-        let tcp = Dial::tcp_remembering(storage.addresses_path());
-        let dial = match &credentials.peers {
-            Some(peers) => tcp.upgraded_by(upgrade_outgoing(peers)),
-            None => tcp,
-        };
-        let options = GrpcOptions::new(&config.cluster_name, id, random_seed);
-        let transport = GrpcPeers::new(options.dialling(dial));
         let webhook_secrets = hooks.secrets();
         let settings = settings(config, &addresses, random_seed);
         let me = Node::first_record(&storage.metadata, storage.start, &settings);
+        let transport = match &adapters.network {
+            Some(network) => network.transport(&config.cluster_name, &me),
+            None => grpc_transport(config, &credentials, &storage, random_seed),
+        };
         let detector = swim::Swim::start(
-            &swim::SwimOptions::new(me, &config.cluster_name, random_seed),
-            Arc::clone(&transport) as _,
+            &swim::SwimOptions::new(me.clone(), &config.cluster_name, random_seed),
+            Arc::clone(&transport),
         );
         let parts = NodeParts {
-            store: Arc::new(DashStore::new()),
-            log: Arc::clone(&storage.log) as _,
+            store: adapters.store.unwrap_or_else(|| Arc::new(DashStore::new())),
+            log: Arc::clone(&storage.log),
             transport,
             detector,
             metadata: Arc::clone(&storage.metadata_file) as _,
             consensus: Arc::new(RaftConsensus::default()),
             quarantine: Arc::clone(&storage.quarantine) as _,
             clock: Arc::new(SystemClock),
-            hooks: hooks.start(&storage, &config.cluster_name)?,
+            hooks: [hooks.start(&storage, &config.cluster_name)?, adapters.hooks].concat(),
         };
         let node = Node::new(parts, settings, &storage.metadata, storage.start);
 
@@ -244,10 +254,10 @@ impl Running {
         let reloader = reloader(reloading, &config.log_level, &node, parts);
         let telemetry = Telemetry::begin(id);
         let clients = telemetry.of_clients(node.client_api());
-        // Also without a Redis port, because any node can become the home node.
-        let programs = RedisPrograms::new(&options, rand::random());
-        node.run_programs_of(Arc::new(programs.clone()));
-        advertise(&programs, id, &addresses);
+        // Also without a Redis port, because any node can become the primary.
+        let executor = RedisExecutor::new(&options, rand::random());
+        node.set_executor(Arc::new(executor.clone()));
+        advertise(&executor, id, &addresses);
         let ((tcp, bound), unix) = (addresses.redis.unzip(), addresses.redis_socket);
         let cluster = addresses.redis_cluster.map(|(listener, _)| listener);
         if let Some(schedule) = Schedule::of(config, id) {
@@ -263,7 +273,7 @@ impl Running {
         let (api, shutdown) = (Arc::clone(&clients), http_shutdown.clone());
         let security = credentials.redis_security();
         let listeners = resp::Listeners { tcp, cluster, unix };
-        let serving = resp::serve(listeners, api, programs, options.clone(), security, shutdown);
+        let serving = resp::serve(listeners, api, executor, options.clone(), security, shutdown);
         servers.spawn(report("Redis server", serving, failed.clone()));
         let (entrance, shutdown) = (credentials.http_security(), http_shutdown.clone());
         let serving = http::serve(addresses.http, clients, options, entrance, shutdown);
@@ -273,15 +283,20 @@ impl Running {
 
         let replayed = node.replay().await?;
         tracing::info!(records = replayed.records, bytes = replayed.bytes, "log replayed");
-        report_space(&storage.log, &node.client_api().stats());
+        report_space(storage.free_bytes(), &node.client_api().stats());
 
-        let options = ServerOptions::new(&config.cluster_name, id)
-            .limited(config.max_peer_connections, config.max_peer_streams)
-            .upgraded_by(credentials.peers.as_ref().map(upgrade_incoming));
-        node.live().meter_peer_connections_by(options.meter());
         let peers = telemetry.of_peers(node.replica_api());
         node.apply_commits_through(&peers);
-        let serving = grpc::serve(addresses.grpc, peers, options, grpc_stop.clone());
+        let (listener, stop) = (addresses.grpc, grpc_stop.clone());
+        let serving = if let Some(network) = adapters.network {
+            let cluster = config.cluster_name.clone();
+            Box::pin(async move {
+                let serving = network.serve(&cluster, &me, listener, peers);
+                stop.run_until_cancelled(serving).await.unwrap_or(Ok(()))
+            })
+        } else {
+            grpc::serve(listener, peers, grpc_options(config, &credentials, &node, id), stop)
+        };
         servers.spawn(report("gRPC server", serving, failed));
         // Before the line below, because scripts wait for that line and then call the node.
         node.start();
@@ -324,7 +339,7 @@ impl Running {
         }
     }
 
-    /// Resolves when something fails that the node cannot do without.
+    /// Resolves when the log or one of the servers fails.
     async fn failure(&self) -> RunError {
         let mut server_failed = self.server_failed.lock().await;
         tokio::select! {
@@ -333,7 +348,7 @@ impl Running {
         }
     }
 
-    /// Tells load balancers and clients that the node will stop, and serves them for a moment more.
+    /// Signals to load balancers and clients that the node will stop, and keeps serving for the shutdown delay.
     async fn wind_down(&self) {
         self.node.announce_stop();
         self.http_shutdown.wind_down(self.shutdown_delay).await;
@@ -367,14 +382,43 @@ impl Running {
     }
 }
 
+fn grpc_transport(
+    config: &Config,
+    credentials: &Credentials,
+    storage: &Storage,
+    random_seed: u64,
+) -> Arc<dyn PeerTransport> {
+    let tcp = Dial::tcp_remembering(storage.addresses_path());
+    let dial = match &credentials.peers {
+        Some(peers) => tcp.upgraded_by(upgrade_outgoing(peers)),
+        None => tcp,
+    };
+    let options = GrpcOptions::new(&config.cluster_name, storage.metadata.id, random_seed);
+    GrpcPeers::new(options.dialling(dial))
+}
+
+/// The options of the gRPC server. Connects its connection counts with the metrics of the node.
+fn grpc_options(
+    config: &Config,
+    credentials: &Credentials,
+    node: &Node,
+    id: NodeId,
+) -> ServerOptions {
+    let options = ServerOptions::new(&config.cluster_name, id)
+        .limited(config.max_peer_connections, config.max_peer_streams)
+        .upgraded_by(credentials.peers.as_ref().map(upgrade_incoming));
+    node.live().meter_peer_connections_by(options.meter());
+    options
+}
+
 /// Sets the addresses that this node gives to Redis clients.
-fn advertise(programs: &RedisPrograms, id: NodeId, addresses: &Addresses) {
+fn advertise(executor: &RedisExecutor, id: NodeId, addresses: &Addresses) {
     let given = &addresses.redis_addr;
     if let Some((_, bound)) = &addresses.redis {
-        programs.advertise(id, given.host.clone(), given.port.unwrap_or(bound.port()));
+        executor.advertise(id, given.host.clone(), given.port.unwrap_or(bound.port()));
     }
     if let Some((_, addr)) = &addresses.redis_cluster {
-        programs.advertise_cluster_port(id, given.host.clone(), addr.port());
+        executor.advertise_cluster_port(id, given.host.clone(), addr.port());
         tracing::info!(%addr, "Redis Cluster listening");
     }
 }

@@ -6,17 +6,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::adapters::config::Config;
-use crate::adapters::grpc::Upgrade;
-use crate::adapters::http::{Guard, HttpSecurity, Origins};
-use crate::adapters::resp::{self, RedisSecurity};
-use crate::adapters::tls::{HttpTls, PeerTls, PeerTlsFiles, TlsError, TlsErrors};
-use crate::adapters::tokens::{TokenError, TokenFile};
-use crate::ports::Authenticator;
+use lally_adapters::tls::{HttpTls, PeerTls, PeerTlsFiles, TlsError, TlsErrors};
+use lally_adapters::tokens::{TokenError, TokenFile};
+use lally_config::Config;
+use lally_grpc::Upgrade;
+use lally_http::{Guard, HttpSecurity, Origins};
+use lally_ports::Authenticator;
+use lally_resp as resp;
+use lally_resp::RedisSecurity;
 
-use super::reload::{Prepared, Reloadable};
+use crate::reload::{Prepared, Reloadable};
 
-/// The credentials that a node checks or shows. Each part may be missing.
+/// The tokens and certificates that a node checks or presents. Each is optional.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Credentials {
     tokens: Option<Arc<TokenFile>>,
@@ -35,21 +36,23 @@ impl Credentials {
         let mut mistakes = Vec::new();
         let tokens = config.tokens.as_ref().and_then(|path| {
             TokenFile::open(path, resp::can_deny)
-                .map_err(|error| mistakes.push(of_tokens(&error)))
+                .map_err(|error| mistakes.push(describe_token_error(&error)))
                 .ok()
         });
         let http = config.http_tls_cert.as_ref().zip(config.http_tls_key.as_ref());
         let http = http.and_then(|(cert, key)| {
             let named = [("http_tls_cert", cert), ("http_tls_key", key)];
             let read = HttpTls::open(cert, key);
-            read.map_err(|errors| mistakes.extend(of_files("http_tls", &named, &errors))).ok()
+            read.map_err(|errors| mistakes.extend(describe_tls_errors("http_tls", &named, &errors)))
+                .ok()
         });
         let peers = config.peer_tls_ca.as_ref().and_then(|ca| {
             let (cert, key) = (config.peer_tls_cert.as_ref()?, config.peer_tls_key.as_ref()?);
             let named = [("peer_tls_ca", ca), ("peer_tls_cert", cert), ("peer_tls_key", key)];
             let files = PeerTlsFiles { ca: ca.clone(), cert: cert.clone(), key: key.clone() };
             let read = PeerTls::open(files, &config.cluster_name);
-            read.map_err(|errors| mistakes.extend(of_files("peer_tls", &named, &errors))).ok()
+            read.map_err(|errors| mistakes.extend(describe_tls_errors("peer_tls", &named, &errors)))
+                .ok()
         });
         if !mistakes.is_empty() {
             return Err(mistakes);
@@ -84,7 +87,7 @@ impl Credentials {
         }
     }
 
-    /// The access control for clients.
+    /// The access control for HTTP clients.
     pub(crate) fn http_security(&self) -> HttpSecurity {
         let guard = self.tokens.as_ref().map(|tokens| {
             let tokens = Arc::clone(tokens);
@@ -94,7 +97,7 @@ impl Credentials {
         HttpSecurity { guard: guard.unwrap_or_default().with_origins(self.origins.clone()), tls }
     }
 
-    /// The same for clients of Redis.
+    /// The access control for Redis clients.
     pub(crate) fn redis_security(&self) -> RedisSecurity {
         let tokens =
             self.tokens.as_ref().map(|tokens| Arc::clone(tokens) as Arc<dyn Authenticator>);
@@ -108,17 +111,17 @@ impl Reloadable for Credentials {
         let mut mistakes = Vec::new();
         let tokens = self.tokens.as_ref().map(TokenFile::reread).transpose();
         let tokens = tokens.unwrap_or_else(|error| {
-            mistakes.push(of_tokens(&error));
+            mistakes.push(describe_token_error(&error));
             None
         });
         let http = self.http.as_ref().map(HttpTls::reread).transpose();
         let http = http.unwrap_or_else(|errors| {
-            mistakes.extend(of_files("http_tls", &[], &errors));
+            mistakes.extend(describe_tls_errors("http_tls", &[], &errors));
             None
         });
         let peers = self.peers.as_ref().map(PeerTls::reread).transpose();
         let peers = peers.unwrap_or_else(|errors| {
-            mistakes.extend(of_files("peer_tls", &[], &errors));
+            mistakes.extend(describe_tls_errors("peer_tls", &[], &errors));
             None
         });
         if !mistakes.is_empty() {
@@ -165,19 +168,19 @@ pub(crate) fn upgrade_incoming(peers: &Arc<PeerTls>) -> Upgrade {
 }
 
 /// What is wrong with the token file, and what to do.
-fn of_tokens(error: &TokenError) -> String {
-    let way_out = match error {
+fn describe_token_error(error: &TokenError) -> String {
+    let remedy = match error {
         TokenError::Io { error, .. } if error.kind() == io::ErrorKind::NotFound => {
             "create it with `lally token new NAME --role ROLE --file PATH`"
         }
         TokenError::Io { error, .. } => unreadable(error),
         TokenError::Wrong { .. } => "see docs/security.md",
     };
-    format_setting_error("tokens", error, way_out)
+    format_setting_error("tokens", error, remedy)
 }
 
 /// What is wrong with each of these files, with the setting that names it, and what to do.
-fn of_files(group: &str, named: &[(&str, &PathBuf)], errors: &TlsErrors) -> Vec<String> {
+fn describe_tls_errors(group: &str, named: &[(&str, &PathBuf)], errors: &TlsErrors) -> Vec<String> {
     let tell = |error: &TlsError| {
         let is_about = |path: &Path| named.iter().find(|(_, named)| named.as_path() == path);
         let key = error.path().and_then(is_about).map_or(group, |(key, _)| key);
@@ -186,13 +189,13 @@ fn of_files(group: &str, named: &[(&str, &PathBuf)], errors: &TlsErrors) -> Vec<
         } else {
             "create a certificate and its key with `lally tls node NAME`"
         };
-        let way_out = match error {
+        let remedy = match error {
             TlsError::Io { error, .. } if error.kind() != io::ErrorKind::NotFound => {
                 unreadable(error)
             }
             _ => made,
         };
-        format_setting_error(key, error, way_out)
+        format_setting_error(key, error, remedy)
     };
     errors.0.iter().map(tell).collect()
 }
@@ -204,18 +207,18 @@ fn unreadable(error: &io::Error) -> &'static str {
     }
 }
 
-fn format_setting_error(key: &str, error: &impl Display, way_out: &str) -> String {
-    format!("{key}: {error}; {way_out}")
+fn format_setting_error(key: &str, error: &impl Display, remedy: &str) -> String {
+    format!("{key}: {error}; {remedy}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::config::{ConfigInputs, Flags};
+    use lally_config::{ConfigInputs, Flags};
     use std::fs;
 
     #[test]
-    fn each_file_that_cannot_be_used_is_named_with_its_key_the_reason_and_a_way_out() {
+    fn credential_file_errors_name_setting_file_and_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name).display().to_string();
         fs::write(path("bad.yml"), "- {name: a}\n").unwrap();
@@ -229,7 +232,7 @@ mod tests {
             ("--peer-tls-key", path("")),
         ];
         let args: Vec<_> = args.iter().flat_map(|(flag, path)| [*flag, path]).collect();
-        let (config, _) = ConfigInputs::new(Flags::parse(&args), []).load().unwrap();
+        let (config, _) = ConfigInputs::new(Flags::parse(&args).unwrap(), []).load().unwrap();
         let mistakes = Credentials::read(&config).unwrap_err();
         let expected = [
             ("tokens: ", "bad.yml", "docs/security.md"),
@@ -240,9 +243,9 @@ mod tests {
             ("peer_tls_key: ", "directory", "expected a readable file"),
         ];
         assert_eq!(mistakes.len(), expected.len(), "{mistakes:#?}");
-        for (mistake, (key, file, way_out)) in mistakes.iter().zip(expected) {
+        for (mistake, (key, file, remedy)) in mistakes.iter().zip(expected) {
             assert!(mistake.starts_with(key), "{mistake}");
-            assert!(mistake.contains(file) && mistake.contains(way_out), "{mistake}");
+            assert!(mistake.contains(file) && mistake.contains(remedy), "{mistake}");
         }
     }
 }

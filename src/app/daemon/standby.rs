@@ -12,9 +12,9 @@
 //! standby thread finishes its tasks before it waits. It also never waits for long, so a task that it has
 //! overlooked waits for one round at most.
 //!
-//! A watch regularly asks the runtime to run an empty task. If that takes too long, the standby thread is
-//! released and serves for a while. This also helps if several threads serve. If a thread polls the sockets
-//! and is then blocked by the first task that they brought, nobody polls them until another thread is woken.
+//! A watchdog regularly asks the runtime to run an empty task. If that takes too long, the standby thread is
+//! released and serves for a while. This also helps if several threads serve. If a thread polls the sockets and
+//! then blocks in the first resulting task, the sockets are not polled until another thread is woken.
 
 use std::future::Future;
 use std::io;
@@ -23,21 +23,20 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
+use lally_ports::yield_to_ready_tasks;
 use parking_lot::{Condvar, Mutex};
 use tokio::runtime::{Builder, Handle, Runtime};
-
-use crate::ports::yield_to_ready_tasks;
 
 /// When the standby thread is released, and for how long.
 #[derive(Debug, Clone, Copy)]
 struct Timing {
-    /// How often the watch asks, and how long an answer may take.
+    /// How often the watchdog probes the runtime. `timeout` is the timeout of a probe.
     every: Duration,
-    patience: Duration,
+    timeout: Duration,
     /// How long the standby thread waits in each round.
     round: Duration,
-    /// How long it serves when it is released for the first time, and at most. The time doubles whenever the
-    /// thread has waited for no longer than it served before.
+    /// How long the standby thread serves after its first release, up to `max_serving_time`. The time doubles
+    /// whenever the thread has waited no longer than it served before.
     serving_time: Duration,
     max_serving_time: Duration,
 }
@@ -49,22 +48,22 @@ impl Timing {
     const DEFAULT: Self = Self {
         every: Duration::from_millis(100),
         round: Duration::from_millis(200),
-        patience: Duration::from_millis(25),
+        timeout: Duration::from_millis(25),
         serving_time: Duration::from_secs(1),
         max_serving_time: Duration::from_secs(60),
     };
 
-    /// How long it serves after it has waited for `waited`, if it served for `before` the last time.
+    /// How long the standby thread serves next, if it last served for `before` and then waited for `waited`.
     fn next_serving_time(&self, waited: Duration, before: Duration) -> Duration {
         if waited > before { self.serving_time } else { (2 * before).min(self.max_serving_time) }
     }
 }
 
-/// A queue that is finished in this time was empty. A single task that serves a request takes as long.
+/// A task queue that drains within this time counts as empty. A single task that serves a request takes as long.
 const EMPTY_QUEUE_MAX: Duration = Duration::from_micros(10);
 
-/// How many times the thread goes through its queue to find it empty. After that it tries again after this
-/// time, then after twice as long, and so on.
+/// How many passes the standby thread makes to drain its task queue. After that it retries with exponential
+/// backoff, starting at `TRY_AGAIN`.
 const MAX_DRAIN_PASSES: usize = 8;
 const TRY_AGAIN: Duration = Duration::from_millis(1);
 
@@ -112,7 +111,7 @@ impl ServingRuntime {
     }
 }
 
-/// When this is dropped, the watch ends and the standby thread is released.
+/// A guard that stops the watchdog and releases the standby thread when it is dropped.
 struct Watch(Arc<StandbyGate>);
 
 impl Drop for Watch {
@@ -160,9 +159,9 @@ impl StandbyGate {
 
     /// Blocks this thread until the round is over, or until it is [released](Self::release).
     fn wait(&self, round: Duration) -> WakeReason {
-        let has_to_stand = |state: &mut GateState| state.is_waiting && !state.ended;
+        let must_wait = |state: &mut GateState| state.is_waiting && !state.ended;
         let mut state = self.state.lock();
-        self.changed.wait_while_for(&mut state, has_to_stand, round);
+        self.changed.wait_while_for(&mut state, must_wait, round);
         match (state.ended, std::mem::take(&mut state.is_waiting)) {
             (true, _) => WakeReason::Ended,
             (false, true) => WakeReason::RoundIsOver,
@@ -171,7 +170,7 @@ impl StandbyGate {
     }
 }
 
-/// Makes the thread that runs this task the standby thread, until the end. It serves in the pauses.
+/// Turns the thread that runs this task into the standby thread, until shutdown. It serves between its waits.
 async fn stand_by(gate: Arc<StandbyGate>, timing: Timing) {
     let (runtime, mut serving_time) = (Handle::current(), timing.serving_time);
     let mut began = Instant::now();
@@ -183,7 +182,7 @@ async fn stand_by(gate: Arc<StandbyGate>, timing: Timing) {
             pause = (2 * pause).min(timing.round);
         }
         // It may have served for a while, and takes no other tasks now.
-        super::allocator::collect();
+        crate::allocator::collect();
         gate.set(|state| state.is_waiting = true);
         // The second task takes the slot of the task to run next, which other threads cannot take,
         // and wakes another thread. That thread finds that nobody waits for events.
@@ -216,7 +215,7 @@ async fn drain_task_queue() -> bool {
     false
 }
 
-/// Regularly asks the runtime whether it runs tasks, until the end.
+/// The watchdog loop: probes the runtime with an empty task, and releases the standby thread on a timeout.
 fn ask(runtime: &Handle, gate: &StandbyGate, timing: Timing) {
     loop {
         let goes_on = |state: &mut GateState| !state.ended;
@@ -229,7 +228,7 @@ fn ask(runtime: &Handle, gate: &StandbyGate, timing: Timing) {
         let (answer, answered) = sync_channel::<()>(1);
         runtime.spawn(async move { drop(answer) });
         // The sender is dropped by a task that has run, or by a runtime that has ended.
-        while answered.recv_timeout(timing.patience) == Err(RecvTimeoutError::Timeout) {
+        while answered.recv_timeout(timing.timeout) == Err(RecvTimeoutError::Timeout) {
             gate.release();
             if gate.has_ended() {
                 return;
@@ -240,11 +239,10 @@ fn ask(runtime: &Handle, gate: &StandbyGate, timing: Timing) {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use std::io::{Read, Write};
     use std::sync::mpsc::{Receiver, SyncSender};
     use std::thread::ThreadId;
-
-    use super::*;
 
     const ONE: NonZeroUsize = NonZeroUsize::MIN;
 
@@ -254,7 +252,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3_600);
 
     /// Blocks this many threads, each with a task, until they are released.
-    fn hold_up(runtime: &ServingRuntime, threads: usize) -> SyncSender<()> {
+    fn block_threads(runtime: &ServingRuntime, threads: usize) -> SyncSender<()> {
         let (release, gate) = sync_channel(threads);
         let gate = Arc::new(Mutex::new(gate));
         let (held, is_held) = sync_channel(threads);
@@ -289,14 +287,14 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_is_held_up_holds_up_no_other_task() {
+    fn blocked_thread_does_not_stall_other_tasks() {
         let short = Duration::from_millis(10);
         let timing = Timing { serving_time: short, max_serving_time: short, ..Timing::DEFAULT };
         for serving in 1..=3 {
             let serving = NonZeroUsize::new(serving).unwrap();
             let runtime = ServingRuntime::with_timing(serving, timing).unwrap();
             until_one_waits(&runtime);
-            let release = hold_up(&runtime, serving.get());
+            let release = block_threads(&runtime, serving.get());
             for _ in 0..10 {
                 assert!(answered(&task(&runtime)));
             }
@@ -306,9 +304,9 @@ mod tests {
         }
     }
 
-    /// This is true for any thread, also for the one that polled the sockets last.
+    /// A blocked thread must not stall connections, even if it was the last one to poll the sockets.
     #[test]
-    fn a_thread_that_is_held_up_holds_up_no_connection() {
+    fn blocked_thread_does_not_stall_connections() {
         let runtime = ServingRuntime::new(ONE).unwrap();
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
@@ -320,7 +318,7 @@ mod tests {
                 });
             }
         });
-        let release = hold_up(&runtime, 1);
+        let release = block_threads(&runtime, 1);
         for _ in 0..10 {
             let mut client = std::net::TcpStream::connect(address).unwrap();
             client.set_read_timeout(Some(LONG)).unwrap();
@@ -332,8 +330,8 @@ mod tests {
     }
 
     #[test]
-    fn while_nobody_is_held_up_only_so_many_threads_serve() {
-        let patient = Timing { patience: HOUR, round: HOUR, ..Timing::DEFAULT };
+    fn standby_thread_stays_idle_while_no_thread_blocks() {
+        let patient = Timing { timeout: HOUR, round: HOUR, ..Timing::DEFAULT };
         let runtime = ServingRuntime::with_timing(ONE, patient).unwrap();
         until_one_waits(&runtime);
         let thread = async || -> ThreadId {
@@ -352,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_ends_by_itself_and_by_whoever_needs_the_thread() {
+    fn gate_wait_ends_on_timeout_release_or_shutdown() {
         let gate = StandbyGate::default();
         let wait = |round| {
             gate.set(|state| state.is_waiting = true);
@@ -367,10 +365,10 @@ mod tests {
         assert_eq!(wait(HOUR), WakeReason::Ended);
     }
 
-    /// No other thread can take it, because it is in a list of this thread.
+    /// No other thread can steal a yielded task, because it is in a list that is local to its thread.
     #[test]
-    fn what_has_yielded_on_the_thread_that_stands_goes_on() {
-        let timing = Timing { patience: HOUR, ..Timing::DEFAULT };
+    fn task_that_yielded_on_standby_thread_still_runs() {
+        let timing = Timing { timeout: HOUR, ..Timing::DEFAULT };
         let two = NonZeroUsize::new(2).unwrap();
         let runtime = ServingRuntime::with_timing(two, timing).unwrap();
         let second = Watch(Arc::default());
@@ -388,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_runtime_ends_although_a_thread_stands_by() {
+    fn runtime_shuts_down_while_standby_thread_waits() {
         let runtime = ServingRuntime::new(ONE).unwrap();
         until_one_waits(&runtime);
         let gate = Arc::clone(&runtime.watch.0);
@@ -398,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn the_standby_thread_serves_longer_if_it_is_needed_again_soon() {
+    fn standby_thread_serves_longer_if_needed_again_soon() {
         let timing = Timing::DEFAULT;
         let mut serving_time = timing.serving_time;
         let mut all = Vec::new();

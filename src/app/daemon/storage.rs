@@ -3,26 +3,27 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::adapters::clock::SystemClock;
-use crate::adapters::config::{Config, Fsync};
-use crate::adapters::data_dir::DataDir;
-use crate::adapters::file_aof::{
+use lally_adapters::clock::SystemClock;
+use lally_adapters::data_dir::DataDir;
+use lally_adapters::json_metadata::JsonMetadata;
+use lally_adapters::json_quarantine::JsonQuarantine;
+use lally_config::{Config, Fsync};
+use lally_domain::{LocalData, NodeId, Start};
+use lally_engine::Identity;
+use lally_file_aof::{
     AofOptions, FileAof, FsyncPolicy, Salvage, Salvaged, free_bytes, install_log, log_bytes,
     refuse_foreign_log, refuse_other_version, salvage_log, verify_log,
 };
-use crate::adapters::json_metadata::JsonMetadata;
-use crate::adapters::json_quarantine::JsonQuarantine;
-use crate::app::Identity;
-use crate::domain::{LocalData, NodeId, Start};
-use crate::ports::{Clock, LogError, NodeMetadata};
+use lally_ports::{Clock, LogError, NodeMetadata, OpLog};
 
-use super::errors::{RunError, refuse_missing};
+use crate::adapters::CustomLog;
+use crate::errors::{RunError, refuse_missing};
 
 /// The data directory of a running node.
 pub(crate) struct Storage {
-    /// Also holds the lock.
+    /// The data directory. It also holds the directory lock.
     dir: DataDir,
-    pub(crate) log: Arc<FileAof>,
+    pub(crate) log: Arc<dyn OpLog>,
     pub(crate) metadata_file: Arc<JsonMetadata>,
     pub(crate) quarantine: Arc<JsonQuarantine>,
     /// The identity of this node.
@@ -36,7 +37,7 @@ impl Storage {
     ///
     /// Everything that can be refused is checked before the node's own files change. Examples are metadata of
     /// another cluster, and a log to replay that is not readable.
-    pub(crate) async fn open(config: &Config) -> Result<Self, RunError> {
+    pub(crate) async fn open(config: &Config, custom: Option<CustomLog>) -> Result<Self, RunError> {
         // An error in the configuration is reported before anything is changed.
         if let Some(path) = &config.replay_log {
             refuse_missing(path, "replay_log: ")?;
@@ -46,26 +47,55 @@ impl Storage {
         let new_id = NodeId::new(rand::random());
         let identity = Identity::load(metadata_file.as_ref(), &config.cluster_name, new_id).await?;
         let options = aof_options(config, &dir, identity.id());
-        let knows_others = !config.seed_node.is_empty() || identity.knows_members();
-        let change = LogChange::prepare(config, &dir, &options, knows_others).await?;
-        let data = change.local_data();
+        let knows_others = !config.seed_node.is_empty() || identity.knows_peers();
+        let change = if custom.is_some() {
+            refuse_log_files(config, &dir)?;
+            LogChange::Keep
+        } else {
+            LogChange::prepare(config, &dir, &options, knows_others).await?
+        };
+        let data = custom.as_ref().map_or(change.local_data(), |custom| custom.data);
         let (metadata, last_phase) = identity.claim(metadata_file.as_ref(), data).await?;
-        change.carry_out(&dir)?;
+        change.apply(&dir)?;
         let start = Start::decide(last_phase, data, knows_others);
-        let log = Arc::new(FileAof::open(options)?);
+        let log = match custom {
+            Some(custom) => custom.log,
+            None => Arc::new(FileAof::open(options)?),
+        };
         let quarantine = Arc::new(JsonQuarantine::new(&dir.quarantine_dir()));
         Ok(Self { dir, log, metadata_file, quarantine, metadata, start })
     }
 
-    /// The file with the last IP addresses of members.
+    /// The file with the last IP addresses of nodes.
     pub(crate) fn addresses_path(&self) -> PathBuf {
         self.dir.addresses_path()
+    }
+
+    /// The free space for the log files, in bytes. `None` if there are none, or if the file system does not report it.
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        free_bytes(&self.dir.log_dir())
     }
 
     /// The directory where changes wait for the webhook with this name.
     pub(crate) fn outbox_dir(&self, webhook: &str) -> PathBuf {
         self.dir.outbox_dir().join(webhook)
     }
+}
+
+/// Refuses what a node with a custom log would silently ignore.
+fn refuse_log_files(config: &Config, dir: &DataDir) -> Result<(), RunError> {
+    if config.fresh || config.replay_log.is_some() || config.recover_from_peers {
+        return Err(RunError::Usage(
+            "fresh, replay_log and recover_from_peers need the built-in log, but this program has its own; start it without them".into(),
+        ));
+    }
+    if dir.has_log()? {
+        return Err(RunError::Usage(format!(
+            "data_dir: {} has a log that this program would not read, because it has its own; choose another --data-dir",
+            dir.log_dir().display()
+        )));
+    }
+    Ok(())
 }
 
 fn aof_options(config: &Config, dir: &DataDir, node: NodeId) -> AofOptions {
@@ -81,23 +111,23 @@ fn aof_options(config: &Config, dir: &DataDir, node: NodeId) -> AofOptions {
 
 /// What happens to the log before the node starts.
 enum LogChange {
-    /// Nothing.
+    /// The log stays as it is.
     Keep,
     /// There is no log, though the node may have had one. The disk may have been replaced.
     Missing,
-    /// Nothing, but it lacks records because it was repaired.
+    /// The log stays as it is, but records are missing because it was repaired.
     Incomplete,
-    /// It is moved aside. Its intact records, which are staged, take its place.
+    /// The log is moved aside, and replaced by a staged copy of its intact records.
     Salvaged,
-    /// It is moved aside.
+    /// The log is moved aside.
     SetAside,
-    /// It is moved aside, and the staged log takes its place.
+    /// The log is moved aside, and replaced by the staged log.
     SwapIn,
 }
 
 impl LogChange {
-    /// Decides what happens. If there is a log to replay, it is read completely into the staging directory.
-    /// It may even be the present log.
+    /// Decides what happens to the log. A log to replay, which may be the current log, is first copied completely
+    /// into the staging directory.
     async fn prepare(
         config: &Config,
         dir: &DataDir,
@@ -145,9 +175,8 @@ impl LogChange {
         Ok(if dir.log_is_incomplete()? { Self::Incomplete } else { Self::Keep })
     }
 
-    /// Reads the whole log, in addition to the replay of the start, because its state must be known
-    /// before anything is saved. All intact records of a damaged log are kept, because the others may
-    /// have lost theirs, too.
+    /// Verifies the whole log before the startup replay, because its state must be known before anything is saved.
+    /// All intact records of a damaged log are kept, because the peers may have lost their logs, too.
     async fn recover(
         dir: &DataDir,
         options: &AofOptions,
@@ -158,11 +187,11 @@ impl LogChange {
         match run_blocking(move || verify_log(&own, drop)).await {
             Ok(_) => Self::keep(dir),
             Err(damage @ LogError::Corrupt { .. }) if knows_others => {
-                tracing::warn!(%damage, "log damaged, recovering from the other members");
+                tracing::warn!(%damage, "log damaged, recovering from the other nodes");
                 Self::salvage(dir, options).await
             }
             Err(damage @ LogError::Corrupt { .. }) => Err(RunError::Usage(format!(
-                "recover_from_peers: {damage}; this node knows no other member to recover from. Add --seed-node with the address of a member, or check the damage with `lally log check {}`. Nothing was changed",
+                "recover_from_peers: {damage}; this node knows no other node to recover from. Add --seed-node with the address of a node, or check the damage with `lally log check {}`. Nothing was changed",
                 dir.log_dir().display()
             ))),
             Err(error) => Err(error.into()),
@@ -197,7 +226,7 @@ impl LogChange {
         }
     }
 
-    fn carry_out(self, dir: &DataDir) -> Result<(), RunError> {
+    fn apply(self, dir: &DataDir) -> Result<(), RunError> {
         let now = SystemClock.now();
         let aside = match self {
             Self::Keep => None,

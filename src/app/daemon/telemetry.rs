@@ -7,13 +7,13 @@
 use std::sync::Arc;
 
 #[cfg(feature = "otel")]
-use crate::adapters::otel::Collector;
-use crate::domain::NodeId;
-use crate::ports::{ClientApi, ReplicaApi};
+use lally_adapters::otel::Collector;
+use lally_domain::NodeId;
+use lally_ports::{ClientApi, ReplicaApi};
 #[cfg(not(feature = "otel"))]
 use none::Collector;
 
-/// Each of them can name a collector.
+/// The environment variables that can name a collector.
 const ENDPOINTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
 
 /// The collector, if there is one.
@@ -36,7 +36,7 @@ impl Telemetry {
         }
     }
 
-    /// The port for clients, with traces of what is done there.
+    /// Wraps the client API with tracing, if there is a collector.
     pub(crate) fn of_clients(&self, api: Arc<dyn ClientApi>) -> Arc<dyn ClientApi> {
         match &self.0 {
             Some(collector) => collector.trace_clients(api),
@@ -44,7 +44,7 @@ impl Telemetry {
         }
     }
 
-    /// The port for peers, with traces of what is done there.
+    /// Wraps the replica API with tracing, if there is a collector.
     pub(crate) fn of_peers(&self, api: Arc<dyn ReplicaApi>) -> Arc<dyn ReplicaApi> {
         match &self.0 {
             Some(collector) => collector.trace_peers(api),

@@ -20,15 +20,15 @@ use super::shares::Share;
 /// How many swaps of the same cost are compared. It bounds the time in large clusters.
 const CHOICES: usize = 128;
 
-/// Nodes, by their places in the list of shares, in order.
-pub(super) type Nodes = Vec<usize>;
+/// A sorted set of nodes, each given by its index in the list of shares.
+pub(crate) type Nodes = Vec<usize>;
 
 /// Partitions that are treated alike.
 #[derive(Clone)]
 struct Piece<'a> {
-    /// The nodes that can own them at no cost.
+    /// The nodes that can own these partitions at no cost, because they hold them already.
     holders: &'a Nodes,
-    /// One for each copy. `None` if it has no owner yet.
+    /// The owner of each copy. `None` if the copy has no owner yet.
     owners: Vec<Option<usize>>,
     size: usize,
 }
@@ -55,7 +55,7 @@ struct Swap {
 }
 
 /// Nodes, and the partitions that they own so far.
-pub(super) struct Balance<'a> {
+pub(crate) struct Balance<'a> {
     nodes: Vec<Node>,
     pieces: Vec<Piece<'a>>,
     copies: usize,
@@ -63,8 +63,8 @@ pub(super) struct Balance<'a> {
 }
 
 impl<'a> Balance<'a> {
-    /// Takes the zone and the share of each node.
-    pub(super) fn new(
+    /// Creates a balance without partitions. `nodes` yields the zone and the share of each node.
+    pub(crate) fn new(
         nodes: impl Iterator<Item = (usize, Share)>,
         copies: usize,
         zone_limit: usize,
@@ -81,7 +81,7 @@ impl<'a> Balance<'a> {
     }
 
     /// Adds partitions. As many of their holders as possible own them at first, beginning with number `first`.
-    pub(super) fn add(&mut self, holders: &'a Nodes, size: usize, first: usize) {
+    pub(crate) fn add(&mut self, holders: &'a Nodes, size: usize, first: usize) {
         let mut owners = Vec::new();
         for &node in holders.iter().cycle().skip(first).take(holders.len()) {
             if owners.len() < self.copies && self.has_room(&owners, None, node) {
@@ -101,7 +101,7 @@ impl<'a> Balance<'a> {
     }
 
     /// How many partitions go from which holders to which owners. `None` if the shares do not fit the zones.
-    pub(super) fn solve(mut self) -> Option<BTreeMap<&'a Nodes, BTreeMap<Nodes, usize>>> {
+    pub(crate) fn solve(mut self) -> Option<BTreeMap<&'a Nodes, BTreeMap<Nodes, usize>>> {
         self.round_shares();
         for node in 0..self.nodes.len() {
             while self.nodes[node].load < self.nodes[node].target {
@@ -121,8 +121,9 @@ impl<'a> Balance<'a> {
         Some(result)
     }
 
-    /// Rounds up for nodes that have that much already, and then where the running sum of the shares passes a whole number. That
-    /// makes the shares of a new cluster end at the same partitions.
+    /// Rounds the shares to whole partitions. It first rounds up for nodes that have that much already, and then where
+    /// the running sum of the shares passes a whole number. That makes the shares of a new cluster end at the same
+    /// partitions.
     fn round_shares(&mut self) {
         let total: usize = self.pieces.iter().map(|it| it.size * self.copies).sum();
         let spare = total.saturating_sub(self.nodes.iter().map(|it| it.target).sum());
@@ -136,14 +137,15 @@ impl<'a> Balance<'a> {
         ranked.into_iter().take(spare).for_each(|(_, node)| node.target += 1);
     }
 
-    /// The shortest chain that brings partitions to a node, from its far end. Or else the nodes that the search has seen.
+    /// The shortest chain of swaps that brings partitions to a node, starting from its far end. If there is none, the
+    /// error has the nodes that the search has visited.
     fn search(&self, start: usize) -> Result<Vec<Swap>, Nodes> {
         let mut seen = BTreeMap::from([(start, None)]);
         let mut queue = VecDeque::from([start]);
         while let Some(taker) = queue.pop_front() {
             let ends = self.swaps(taker).filter(|it| self.surplus(it.giver) > 0).take(CHOICES);
             let own: Vec<_> = self
-                .within_reach(taker)
+                .affordable_pieces(taker)
                 .map(|(_, it)| it)
                 .filter(|it| it.owners.contains(&Some(taker)))
                 .collect();
@@ -163,7 +165,7 @@ impl<'a> Balance<'a> {
     }
 
     /// The pieces that a node can own. At a price of 0 it cannot pay for a copy.
-    fn within_reach(&self, node: usize) -> impl Iterator<Item = (usize, &Piece<'a>)> {
+    fn affordable_pieces(&self, node: usize) -> impl Iterator<Item = (usize, &Piece<'a>)> {
         let Node { price, held, .. } = &self.nodes[node];
         let (held, all) = if *price == 0 { (&held[..], 0) } else { (&[][..], self.pieces.len()) };
         held.iter().copied().chain(0..all).map(|place| (place, &self.pieces[place]))
@@ -173,7 +175,7 @@ impl<'a> Balance<'a> {
     fn swaps(&self, taker: usize) -> impl Iterator<Item = Swap> {
         let Node { price, target, share, .. } = self.nodes[taker];
         let others =
-            self.within_reach(taker).filter(move |(_, it)| !it.owners.contains(&Some(taker)));
+            self.affordable_pieces(taker).filter(move |(_, it)| !it.owners.contains(&Some(taker)));
         let moves = others.flat_map(move |(place, piece)| {
             // The price less the cost, plus one.
             let gain = move |node: usize| {

@@ -1,7 +1,7 @@
 //! `Layout`: which nodes hold which partitions.
 //!
-//! Partitions with the same owners are a *shard*. The owners of a shard never change, so the rules for quorums and for the home
-//! node apply among them as they do in a small cluster. Instead, partitions *move* from one shard to another one, in three
+//! Partitions with the same owners are a *shard*. The owners of a shard never change, so the rules for quorums and for the primary
+//! apply among them as they do in a small cluster. Instead, partitions *move* from one shard to another one, in three
 //! versions of the layout: the move is begun, switched and finished. Valkey moves slots in the same way: copy, then hand over.
 
 use std::collections::BTreeMap;
@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::{Key, NodeId, PARTITIONS, Partition};
+
 use super::PartitionSet;
-use crate::domain::{Key, NodeId, PARTITIONS, Partition};
 
 /// Names a shard. No id is used twice.
 #[derive(
@@ -19,42 +20,48 @@ use crate::domain::{Key, NodeId, PARTITIONS, Partition};
 pub struct ShardId(pub u64);
 
 impl ShardId {
-    /// The shard that all members own. It has the [internal keys](crate::domain::InternalKey), and at first all partitions.
+    /// The shard that all nodes own. It has the [internal keys](crate::InternalKey), and at first all partitions.
     pub const EVERYONE: Self = Self(0);
 }
 
-/// Names a shard from one move into it until the next one. Only answers from one tenure make up a read quorum. Otherwise one
-/// owner could answer before a partition leaves, and another one after it is back, and both lack what was written meanwhile.
+/// Identifies a shard from one move into it until the next one. Only replies from one epoch make up a read quorum.
+/// Otherwise one owner could reply before a partition leaves, and another one after it is back, and both would
+/// miss what was written meanwhile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Tenure(pub u64);
+pub struct Epoch(pub u64);
 
 /// Partitions with the same owners.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
-pub struct Shard {
-    /// The preferred home node comes first. Empty for [`ShardId::EVERYONE`].
+pub struct ShardSpec {
+    /// The nodes that hold the shard. The preferred primary comes first. Empty for [`ShardId::EVERYONE`].
     pub owners: Vec<NodeId>,
-    /// Requests for these go to this shard.
+    /// The partitions whose requests go to this shard.
     pub partitions: PartitionSet,
-    /// The last version in which it has got partitions.
+    /// The last layout version in which the shard gained partitions.
     pub gained: u64,
-    /// The last version in which it has lost some, among the moves that are finished.
+    /// The last layout version in which the shard lost partitions, among the moves that are finished.
     pub lost: u64,
 }
 
-/// Names a move: the version in which it was begun, and the number of its first partition.
+/// Identifies a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct MoveId(pub u64, pub u16);
+pub struct MoveId {
+    /// The version of the layout in which the move began.
+    pub version: u64,
+    /// The number of its first partition.
+    pub first_partition: u16,
+}
 
 /// Partitions on their way to another shard.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Move {
-    /// Its name.
+    /// The id of the move.
     pub id: MoveId,
-    /// No other move has any of them.
+    /// The partitions that move. No other move has any of them.
     pub partitions: PartitionSet,
-    /// Where they were.
+    /// The shard that the partitions leave.
     pub from: ShardId,
-    /// Where they go.
+    /// The shard that the partitions go to.
     pub to: ShardId,
     /// The version since which requests go to the new shard. Until then, its owners copy the data.
     pub switched: Option<u64>,
@@ -64,7 +71,7 @@ pub struct Move {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeUse {
-    /// It gets its share of the partitions.
+    /// The node gets its share of the partitions.
     Active,
     /// An operator has removed it. Its partitions move away.
     Removed,
@@ -77,11 +84,11 @@ pub enum NodeUse {
 /// What the plan needs to know of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LayoutNode {
-    /// Nodes that may fail together have the same one. Empty if it is not set.
+    /// The zone of the node, shared by nodes that may fail together. Empty if it is not set.
     pub zone: String,
     /// Its `max_memory` in bytes, or 0 if it has none.
     pub weight: u64,
-    /// What it is used for.
+    /// Whether the node is active, or why its partitions move away.
     pub state: NodeUse,
 }
 
@@ -90,15 +97,16 @@ pub struct LayoutNode {
 pub struct LayoutId {
     /// A random number above 0, chosen for the first version. Layouts of different origins are those of different clusters.
     pub origin: u64,
-    /// Rises with each change. Its bits above [`ERA_SHIFT`](Self::ERA_SHIFT) are the era, so a later era wins.
+    /// The version number, which rises with each change. Its bits above [`ERA_SHIFT`](Self::ERA_SHIFT) are the era, so
+    /// a later era wins.
     pub version: u64,
 }
 
 impl LayoutId {
-    /// See [`version`](Self::version).
+    /// The number of low bits of [`version`](Self::version) that are not part of the era.
     pub const ERA_SHIFT: u32 = 32;
 
-    /// The same for all versions of one era.
+    /// An id that is the same for all versions of this era.
     #[must_use]
     pub const fn era(self) -> Self {
         Self { origin: self.origin, version: self.version >> Self::ERA_SHIFT << Self::ERA_SHIFT }
@@ -121,7 +129,7 @@ impl LayoutId {
     }
 }
 
-/// Which nodes hold which partitions. In the default, every member holds all.
+/// Which nodes hold which partitions. In the default, every node holds all.
 ///
 /// To change it, raise the version first. A layout from outside must be [checked](Self::is_valid).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -134,13 +142,13 @@ pub struct Layout {
     pub is_paused: bool,
     /// The nodes that the plan knows.
     pub nodes: BTreeMap<NodeId, LayoutNode>,
-    shards: BTreeMap<ShardId, Shard>,
+    shards: BTreeMap<ShardId, ShardSpec>,
     moves: Vec<Move>,
 }
 
 impl Default for Layout {
     fn default() -> Self {
-        let all = Shard { partitions: PartitionSet::all(), ..Shard::default() };
+        let all = ShardSpec { partitions: PartitionSet::all(), ..ShardSpec::default() };
         Self {
             id: LayoutId::default(),
             copies: 0,
@@ -168,7 +176,7 @@ impl Layout {
     }
 
     /// The shards. One without partitions is still part of a move, or is [`ShardId::EVERYONE`].
-    pub const fn shards(&self) -> &BTreeMap<ShardId, Shard> {
+    pub const fn shards(&self) -> &BTreeMap<ShardId, ShardSpec> {
         &self.shards
     }
 
@@ -183,7 +191,7 @@ impl Layout {
         found.map_or(ShardId::EVERYONE, |(id, _)| *id)
     }
 
-    /// The same for a key.
+    /// The shard to which requests for a key go.
     pub fn shard_of_key(&self, key: &Key) -> ShardId {
         if !self.is_partitioned() || key.is_internal() {
             return ShardId::EVERYONE;
@@ -191,18 +199,18 @@ impl Layout {
         self.shard_of(Partition::of(key.as_bytes()))
     }
 
-    /// The present tenure of a shard. That of [`ShardId::EVERYONE`] is always the default.
-    pub fn tenure(&self, shard: ShardId) -> Tenure {
-        Tenure(shard.0 ^ self.shards.get(&shard).map_or(0, |it| it.gained))
+    /// The present epoch of a shard. That of [`ShardId::EVERYONE`] is always the default.
+    pub fn epoch(&self, shard: ShardId) -> Epoch {
+        Epoch(shard.0 ^ self.shards.get(&shard).map_or(0, |it| it.gained))
     }
 
-    /// The owners of a shard. `None` if these are all members. A shard that is gone has none.
+    /// The owners of a shard. `None` if these are all nodes. A shard that is gone has none.
     pub fn owners(&self, shard: ShardId) -> Option<&[NodeId]> {
         (shard != ShardId::EVERYONE)
             .then(|| self.shards.get(&shard).map_or(&[][..], |it| &it.owners))
     }
 
-    /// Whether a member is an owner of a shard.
+    /// Whether a node is an owner of a shard.
     pub fn is_owner(&self, node: NodeId, shard: ShardId) -> bool {
         self.owners(shard).is_none_or(|owners| owners.contains(&node))
     }
@@ -214,12 +222,12 @@ impl Layout {
         leaving.fold(own, |all, it| all.union(&it.partitions))
     }
 
-    /// The partitions that the shards of a member [keep](Self::kept_by).
+    /// The partitions that the shards of a node [keep](Self::kept_by).
     pub fn held_by(&self, node: NodeId) -> PartitionSet {
         self.shared_by(node, node)
     }
 
-    /// Those that the shards keep of which both members are owners.
+    /// The partitions that are kept by the shards which both nodes own.
     pub fn shared_by(&self, one: NodeId, other: NodeId) -> PartitionSet {
         let both =
             self.shards.keys().filter(|id| self.is_owner(one, **id) && self.is_owner(other, **id));
@@ -231,7 +239,7 @@ impl Layout {
         self.nodes.get(&node).is_some_and(|it| it.state == NodeUse::Lost)
     }
 
-    /// The partitions that a member neither holds nor copies. Its data in them are *strays*.
+    /// The partitions that a node neither holds nor copies. Its entries in them are *unowned*.
     pub fn foreign_to(&self, node: NodeId) -> PartitionSet {
         let coming = self.moves.iter().filter(|it| self.is_owner(node, it.to));
         let needed = coming.fold(self.held_by(node), |all, it| all.union(&it.partitions));
@@ -249,20 +257,20 @@ impl Layout {
         if !is_free || !partitions.is_subset(&source.partitions) {
             return None;
         }
-        // The version is no seed: small seeds and short inputs can cancel each other out.
+        // The version is not used as the seed: small seeds and short inputs can cancel each other out.
         let numbers = owners.iter().map(|it| it.as_u64()).chain([self.id.origin, self.id.version]);
         let name: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
         let new = ShardId(xxh3_64(&name).max(1));
         let to = self.shards.iter().find(|(_, it)| it.owners == owners).map_or(new, |(id, _)| *id);
         self.shards
             .entry(to)
-            .or_insert_with(|| Shard { owners: owners.to_vec(), ..Shard::default() });
-        let id = MoveId(self.id.version, first.0);
+            .or_insert_with(|| ShardSpec { owners: owners.to_vec(), ..ShardSpec::default() });
+        let id = MoveId { version: self.id.version, first_partition: first.0 };
         self.moves.push(Move { id, partitions, from, to, switched: None });
         Some(id)
     }
 
-    /// Requests for the partitions of a move go to their new shard. Each of its owners must have
+    /// Switches a move, so that requests for its partitions go to their new shard. Each new owner must have
     /// [copied](super::MoveProgress::Copied) them.
     pub fn switch_move(&mut self, id: MoveId) {
         let found = self.moves.iter_mut().find(|it| it.id == id && it.switched.is_none());
@@ -328,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_move_at_the_switch_and_the_old_owners_keep_the_data_until_the_end() {
+    fn switch_redirects_requests_and_old_owners_keep_data_until_end() {
         let (mut layout, Move { id, from, to, .. }) = moving();
         assert_eq!(layout.shard_of(Partition(9)), from);
         assert_eq!((layout.held_by(C), layout.foreign_to(C)), (set(0..0), set(10..4096)));

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Layout, MoveId, PartitionSet, ShardId, Tenure};
-use crate::domain::{Key, NodeId, Partition};
+use crate::{Key, NodeId, Partition};
+
+use super::{Epoch, Layout, MoveId, PartitionSet, ShardId};
 
 /// A layout, as one node uses it. The node *serves* the partitions of its shards, once it has caught up with their moves.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -15,7 +16,7 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    /// For a node that has caught up with these moves.
+    /// Computes what the node `me` serves in a layout, if it has caught up with these moves.
     pub fn new(me: NodeId, layout: Arc<Layout>, mut caught_up: BTreeSet<MoveId>) -> Self {
         caught_up.retain(|id| layout.moves().iter().any(|it| it.id == *id));
         let open =
@@ -46,18 +47,18 @@ impl Ownership {
         self.served.get(&shard).is_some_and(|served| partitions.is_subset(served))
     }
 
-    /// The tenure in which this node serves a key, if it does.
-    pub fn tenure_of(&self, key: &Key) -> Option<Tenure> {
+    /// The epoch in which this node serves a key, if it does.
+    pub fn epoch_of(&self, key: &Key) -> Option<Epoch> {
         if !self.layout.is_partitioned() || key.is_internal() {
-            return Some(Tenure::default());
+            return Some(Epoch::default());
         }
         let partition = Partition::of(key.as_bytes());
         let (shard, _) = self.served.iter().find(|(_, it)| it.contains(partition))?;
-        Some(self.layout.tenure(*shard))
+        Some(self.layout.epoch(*shard))
     }
 
-    /// The shards that have got partitions in moves which were finished without this node. A majority has their data, as it has
-    /// that of any write. So this node may count for quorums, but must not stay the home node.
+    /// The shards that have gained partitions in moves which were finished without this node. A majority has their
+    /// data, as for any write. So this node may count for quorums, but must not stay the primary.
     pub fn missed_since(&self, before: &Self) -> impl Iterator<Item = ShardId> {
         self.served.iter().filter(|(id, served)| !before.serves(**id, served)).map(|(id, _)| *id)
     }

@@ -1,11 +1,11 @@
-//! `PartitionSet`: some of the partitions.
+//! `PartitionSet`: a set of partitions, as a bitmap.
 
 use std::fmt;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::{KeyHash, PARTITIONS, Partition};
+use crate::{KeyHash, PARTITIONS, Partition};
 
 type Runs = Vec<(u16, u16)>;
 
@@ -46,17 +46,17 @@ impl PartitionSet {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Whether there is none.
+    /// Whether the set has no partitions.
     pub fn is_empty(&self) -> bool {
         *self.0 == [0; PARTITIONS / 64]
     }
 
-    /// Whether the other set has all of these.
+    /// Whether all partitions of this set are in the other set.
     pub fn is_subset(&self, other: &Self) -> bool {
         self.0.iter().zip(other.0.iter()).all(|(ours, theirs)| ours & !theirs == 0)
     }
 
-    /// Whether it has none of them.
+    /// Whether the two sets have no partition in common.
     pub fn is_disjoint(&self, other: &Self) -> bool {
         self.0.iter().zip(other.0.iter()).all(|(ours, theirs)| ours & theirs == 0)
     }
@@ -67,13 +67,13 @@ impl PartitionSet {
         self.combined(other, |a, b| a | b)
     }
 
-    /// Those in both.
+    /// The partitions in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         self.combined(other, |a, b| a & b)
     }
 
-    /// Those that are not in the other one.
+    /// The partitions of this set that are not in the other set.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         self.combined(other, |a, b| a & !b)
@@ -85,7 +85,7 @@ impl PartitionSet {
         result
     }
 
-    /// The hashes of their keys, as few ranges, in order.
+    /// The key hashes of the partitions, as sorted ranges. Adjacent partitions share a range.
     pub fn hashes(&self) -> impl Iterator<Item = RangeInclusive<KeyHash>> + use<> {
         self.runs().into_iter().map(|(a, b)| {
             KeyHash::within(Partition(a), 0)..=KeyHash::within(Partition(b), u64::MAX)
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_one_run() {
+    fn adjacent_partitions_form_one_run() {
         let set = set(&[(0, 0), (60, 63), (64, 130), (4095, 4095)]);
         assert_eq!((set.len(), set.to_string().as_str()), (73, "0,60-130,4095"));
         assert_eq!(

@@ -14,31 +14,33 @@ use std::collections::{BTreeMap, VecDeque};
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::{NodeId, Partition};
+
 use super::balance::{Balance, Nodes};
 use super::shares::{Share, shares, zone_limit};
 use super::{Layout, NodeUse, PartitionSet, ShardId};
-use crate::domain::{NodeId, Partition};
 
-/// To save a shard, a node may miss its share of the home roles by one part in this many.
+/// To save a shard, a node may miss its share of the primary roles by one part in this many.
 const ROLE_TOLERANCE: usize = 8;
 
 /// What is left to move.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
-    /// No partition is in two of them. Those with the fewest active owners come first, and those that only reorder owners last.
-    pub steps: Vec<Step>,
+    /// The steps. No partition is in two of them. Those with the fewest active owners come first, and those that only
+    /// reorder owners last.
+    pub steps: Vec<PlannedMove>,
     /// How many partitions each active node holds afterwards.
     pub shares: BTreeMap<NodeId, usize>,
 }
 
 /// Partitions of one shard that get other owners.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
-    /// Where they are once the moves under way have ended.
+pub struct PlannedMove {
+    /// The shard that the partitions are in once the moves under way have ended.
     pub from: ShardId,
-    /// They may move in several parts.
+    /// The partitions to move. They may move in several parts.
     pub partitions: PartitionSet,
-    /// The preferred home node comes first.
+    /// The new owners. The preferred primary comes first.
     pub owners: Vec<NodeId>,
 }
 
@@ -48,7 +50,7 @@ struct Source<'a> {
     owners: &'a [NodeId],
     /// The owners that are active. Empty for [`ShardId::EVERYONE`], since all nodes are equally good for its partitions.
     holders: Nodes,
-    /// In the order in which it gives them away.
+    /// The partitions of the shard, in the order in which it gives them away.
     partitions: VecDeque<Partition>,
 }
 
@@ -111,7 +113,8 @@ fn sources<'a>(layout: &'a Layout, ids: &[NodeId]) -> Vec<Source<'a>> {
     sources
 }
 
-/// Chooses the first owners. That is the same problem with one copy, which only the owners can have at no cost.
+/// Chooses the first owner, the preferred primary, for each set of owners. That is the balancing problem again
+/// with one copy, which only the owners can have at no cost.
 fn orders<'a>(
     sets: &'a BTreeMap<Nodes, usize>,
     shares: &[Share],
@@ -137,10 +140,12 @@ fn orders<'a>(
         let mut firsts: Vec<_> = firsts.into_iter().map(|(first, size)| (first[0], size)).collect();
         firsts.sort_by_key(|(_, size)| Reverse(*size));
         while let Some((first, size)) = firsts.pop() {
-            let heir = firsts.iter_mut().find(|(it, _)| is_close(*it, roles[*it] + size));
-            if let Some((heir, sum)) = heir.filter(|_| is_close(first, roles[first] - size)) {
+            let successor = firsts.iter_mut().find(|(it, _)| is_close(*it, roles[*it] + size));
+            if let Some((successor, sum)) =
+                successor.filter(|_| is_close(first, roles[first] - size))
+            {
                 *sum += size;
-                roles[*heir] += size;
+                roles[*successor] += size;
                 roles[first] -= size;
             } else {
                 let mut order: Vec<_> = owners.iter().map(|it| ids[*it]).collect();
@@ -152,12 +157,12 @@ fn orders<'a>(
     Some(result)
 }
 
-/// Names the partitions. A shard keeps as many as it can, and gives away neighbours.
+/// Decides which partitions move in each step. A shard keeps as many as it can, and gives away adjacent ones.
 fn steps(
     mut sources: Vec<Source>,
     mut flows: BTreeMap<&Nodes, BTreeMap<Nodes, usize>>,
     mut orders: BTreeMap<&Nodes, Orders>,
-) -> Option<Vec<Step>> {
+) -> Option<Vec<PlannedMove>> {
     let take = |most: usize, flow: &mut usize, room: &mut usize| {
         let amount = most.min(*flow).min(*room);
         (*flow, *room) = (*flow - amount, *room - amount);
@@ -179,7 +184,7 @@ fn steps(
                 let amount = take(source.partitions.len(), flow, room);
                 if amount > 0 {
                     let partitions = source.partitions.drain(..amount).collect();
-                    list.push(Step { from: source.id, partitions, owners: owners.clone() });
+                    list.push(PlannedMove { from: source.id, partitions, owners: owners.clone() });
                 }
             }
         }
@@ -191,8 +196,8 @@ fn steps(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::PARTITIONS;
-    use crate::domain::layout::LayoutNode;
+    use crate::PARTITIONS;
+    use crate::layout::LayoutNode;
 
     struct Dice(u64);
 
@@ -215,7 +220,7 @@ mod tests {
         layout
     }
 
-    fn begin(layout: &mut Layout, steps: &[Step], most: usize) {
+    fn begin(layout: &mut Layout, steps: &[PlannedMove], most: usize) {
         layout.id.version += 1;
         for step in steps {
             assert!(step.partitions.is_subset(&layout.shards()[&step.from].partitions));
@@ -244,9 +249,9 @@ mod tests {
         panic!("the moves do not end");
     }
 
-    /// A copy out of `EVERYONE` counts too. All plans have the same number of them.
-    fn copies(layout: &Layout, steps: &[Step], most: usize) -> usize {
-        let new = |step: &Step| {
+    /// The number of new copies that the steps make. A copy out of `EVERYONE` counts too: all plans have equally many.
+    fn copies(layout: &Layout, steps: &[PlannedMove], most: usize) -> usize {
+        let new = |step: &PlannedMove| {
             step.owners.iter().filter(|it| !layout.shards()[&step.from].owners.contains(it)).count()
         };
         steps.iter().map(|it| new(it) * it.partitions.len().min(most)).sum()
@@ -262,7 +267,8 @@ mod tests {
         (limit, ids.into_iter().zip(shares(&nodes, layout.copies, limit)).collect())
     }
 
-    /// The textbook way: a flow from the shards through their zones to the nodes, along the cheapest paths by Bellman-Ford.
+    /// Computes the fewest copies in the textbook way: a flow from the shards through their zones to the nodes, along
+    /// the cheapest paths by Bellman-Ford.
     fn fewest_copies(layout: &Layout) -> usize {
         const DEAR: isize = 1 << 20;
         let (limit, shares) = goals(layout);
@@ -350,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_follow_the_weights_as_far_as_nodes_and_zones_can_hold_them() {
+    fn shares_follow_weights_within_node_and_zone_limits() {
         let shares =
             |nodes: &[_]| plan(&cluster(nodes)).unwrap().shares.into_values().collect::<Vec<_>>();
         assert_eq!(shares(&[(0, 0); 4]), [3072; 4]);
@@ -367,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn random_changes_end_balanced_with_the_fewest_copies_even_if_planned_again_halfway() {
+    fn random_changes_end_balanced_with_fewest_copies_despite_replanning() {
         for seed in 0..16 {
             let (mut dice, mut layout) = (Dice(seed), cluster(&[(0, 0); 3]));
             let (zones, weights) = (1 + dice.below(5), 1 + dice.below(5));
@@ -418,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_that_lack_a_copy_move_first() {
+    fn partitions_with_missing_copy_move_first() {
         let mut layout = cluster(&[]);
         resize(&mut layout, 9);
         layout.nodes.remove(&NodeId::new(8));
@@ -427,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn one_more_of_300_nodes_copies_only_its_own_share() {
+    fn node_added_to_300_copies_only_its_share() {
         let mut layout = cluster(&(0..300).map(|it| (it % 3, 0)).collect::<Vec<_>>());
         let steps = plan(&layout).unwrap().steps;
         begin(&mut layout, &steps, PARTITIONS);

@@ -1,4 +1,4 @@
-//! `NodeReport`: what a node tells the one that changes the layout.
+//! `NodeReport`: what a node reports to the leader, which changes the layout.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,11 +7,12 @@ use super::MoveId;
 /// How far a new owner has got with a move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveProgress {
-    /// What it does or waits for, for people.
+    /// The owner is not ready. The text describes for people what it does or waits for.
     Waiting(String),
-    /// It has saved the move, has copied the data, and hears the home node of the new shard. The move may be switched.
+    /// The owner has saved the move, has copied the data, and hears the primary of the new shard. The move may be
+    /// switched.
     Copied,
-    /// It has all that was written before the switch, and serves the partitions.
+    /// The owner has all that was written before the switch, and serves the partitions.
     CaughtUp,
 }
 
@@ -31,9 +32,9 @@ pub struct NodeReport {
     /// The number of keys that it holds.
     pub keys: u64,
     /// Whether garbage fills its memory. Tombstones are only dropped while nothing moves.
-    pub needs_horizon: bool,
-    /// In how many partitions it has data that it still has to hand over and drop.
-    pub strays: usize,
+    pub needs_gc_watermark: bool,
+    /// In how many partitions the node has unowned entries that it still has to hand over and drop.
+    pub unowned: usize,
     /// The moves in which it is a new owner.
     pub moves: Vec<(MoveId, MoveProgress)>,
 }

@@ -3,32 +3,33 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::LayoutNode;
-use crate::domain::PARTITIONS;
+use crate::PARTITIONS;
 
-/// One partition. Shares are fixed-point numbers, so that all machines compute the same.
+use super::LayoutNode;
+
+/// One whole partition as a share. Shares are fixed-point numbers, so that all machines compute the same.
 const ONE: u128 = 1 << 24;
 const ALL: u128 = ONE * PARTITIONS as u128;
 
 /// A number of partitions, with a fraction.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Share(u128);
+pub(crate) struct Share(u128);
 
 impl Share {
     /// `partitions / parts`.
-    pub(super) const fn ratio(partitions: usize, parts: usize) -> Self {
+    pub(crate) const fn ratio(partitions: usize, parts: usize) -> Self {
         Self((partitions as u128 * ONE).div_ceil(parts as u128))
     }
 
-    pub(super) const fn plus(self, other: Self) -> Self {
+    pub(crate) const fn plus(self, other: Self) -> Self {
         Self(self.0 + other.0)
     }
 
-    pub(super) fn floor(self) -> usize {
+    pub(crate) fn floor(self) -> usize {
         usize::try_from(self.0 / ONE).unwrap_or(usize::MAX)
     }
 
-    pub(super) fn ceil(self) -> usize {
+    pub(crate) fn ceil(self) -> usize {
         Self(self.0 + ONE - 1).floor()
     }
 }
@@ -36,13 +37,13 @@ impl Share {
 /// How many copies of a partition one zone may hold: as few as possible. `None` if there are fewer nodes than copies.
 ///
 /// The nodes must be sorted by zone.
-pub(super) fn zone_limit(nodes: &[&LayoutNode], copies: usize) -> Option<usize> {
+pub(crate) fn zone_limit(nodes: &[&LayoutNode], copies: usize) -> Option<usize> {
     let zones = || nodes.chunk_by(|a, b| a.zone == b.zone);
     (1..=nodes.len()).find(|limit| zones().map(|it| it.len().min(*limit)).sum::<usize>() >= copies)
 }
 
 /// The share of each node. What a node or a zone cannot hold goes to the others.
-pub(super) fn shares(nodes: &[&LayoutNode], copies: usize, zone_limit: usize) -> Vec<Share> {
+pub(crate) fn shares(nodes: &[&LayoutNode], copies: usize, zone_limit: usize) -> Vec<Share> {
     let largest = nodes.iter().map(|it| it.weight).fold(1, u64::max);
     let weight =
         |node: &LayoutNode| u128::from(if node.weight == 0 { largest } else { node.weight });

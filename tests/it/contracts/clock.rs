@@ -1,6 +1,6 @@
 //! The contract of the `Clock` port, over `SystemClock` and the `ManualClock` of tests.
 //!
-//! There is little to hold: a clock may stand still, jump and go back.
+//! The contract is small: a clock may stand still, jump and go back.
 
 use std::fs::File;
 use std::thread;
@@ -19,12 +19,12 @@ contract! {
         manual: #[test] => &ManualClock::new(Timestamp::from_nanos(7));
     }
     holds {
-        a_clock_answers_any_number_of_threads_at_once,
+        clock_supports_concurrent_reads,
     }
 }
 
 #[test]
-fn the_system_s_clock_tells_the_time_at_which_files_are_written() {
+fn system_clock_agrees_with_file_timestamps() {
     // The file system's clock may lag by a tick.
     let tick = Duration::from_secs(1);
     let before = written_now();
@@ -37,7 +37,7 @@ fn the_system_s_clock_tells_the_time_at_which_files_are_written() {
 }
 
 #[test]
-fn a_manual_clock_stands_where_it_was_set_backwards_too() {
+fn manual_clock_returns_set_time_even_backwards() {
     let clock = ManualClock::new(Timestamp::from_nanos(5));
     for time in [5, 9, 3, u64::MAX, 0] {
         clock.set(Timestamp::from_nanos(time));
@@ -46,7 +46,7 @@ fn a_manual_clock_stands_where_it_was_set_backwards_too() {
     }
 }
 
-fn a_clock_answers_any_number_of_threads_at_once(clock: &dyn Clock) {
+fn clock_supports_concurrent_reads(clock: &dyn Clock) {
     let asked = thread::scope(|scope| {
         let ask = || (0..10_000).filter(|_| clock.now() > Timestamp::ZERO).count();
         let threads: Vec<_> = (0..8).map(|_| scope.spawn(ask)).collect();
@@ -55,7 +55,7 @@ fn a_clock_answers_any_number_of_threads_at_once(clock: &dyn Clock) {
     assert_eq!(asked, 8 * 10_000);
 }
 
-/// When a file is written that is written now, since 1970.
+/// The current time according to the file system: the modification time of a new file, since 1970.
 fn written_now() -> Duration {
     let file: File = tempfile::tempfile().unwrap();
     std::io::Write::write_all(&mut &file, b"now").unwrap();

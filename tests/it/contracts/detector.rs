@@ -1,5 +1,5 @@
-//! The contract of the `FailureDetector` port, over `Swim` on the in-memory network; its in-memory
-//! twin, which believes what it is told, for the part that applies to it.
+//! The contract of the `FailureDetector` port, over `Swim` on the in-memory network. The parts that apply also
+//! run over the test double, which reports every watched node as alive.
 //!
 //! Time is paused: seconds of silence cost nothing, and "within a few seconds" is exact.
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lally::adapters::memory::{MemoryNetwork, TrustingDetector};
 use lally::adapters::swim::{Swim, SwimOptions};
-use lally::domain::{Liveness, Member, NodeId, Phase};
+use lally::domain::{Liveness, NodeId, NodeInfo, Phase};
 use lally::ports::{FailureDetector, LivenessChange};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -17,16 +17,16 @@ use tokio::time::{Instant, timeout};
 use super::replica::FakeReplica;
 use super::suite::contract;
 
-/// The cluster of everybody here.
+/// The cluster name of all nodes in these tests.
 const CLUSTER: &str = "lally";
 
-/// "Within a few seconds".
+/// The time within which a detector must report a change.
 const FEW_SECONDS: Duration = Duration::from_secs(8);
 
-/// Long enough for whatever may still come of something.
+/// Long enough for any delayed effect to show.
 const A_WHILE: Duration = Duration::from_secs(60);
 
-/// More than any queue holds.
+/// A packet count that exceeds the capacity of every queue.
 const FLOOD: u64 = 5_000;
 
 contract! {
@@ -35,19 +35,19 @@ contract! {
         trusting: #[tokio::test(start_paused = true)] => Subject::trusting();
     }
     holds {
-        a_member_that_is_watched_and_answers_is_alive,
+        watched_node_that_replies_is_alive,
         watching_twice_is_harmless,
-        garbage_is_ignored,
-        packets_by_the_thousand_do_not_make_it_wait_or_forget_whom_to_watch,
-        there_are_no_changes_after_leaving,
-        a_change_is_not_lost_when_waiting_for_it_is_given_up,
+        invalid_packets_are_ignored,
+        packet_flood_neither_blocks_nor_drops_watch_request,
+        no_changes_are_reported_after_leaving,
+        next_change_is_cancel_safe,
     }
 }
 
-async fn a_member_that_is_watched_and_answers_is_alive(subject: Subject) {
+async fn watched_node_that_replies_is_alive(subject: Subject) {
     subject.detector.watch(&subject.other);
     let change = next(&subject.detector).await;
-    let Member { id, generation, ref grpc_addr, .. } = subject.other;
+    let NodeInfo { id, generation, ref grpc_addr, .. } = subject.other;
     let expected =
         LivenessChange { id, generation, grpc_addr: grpc_addr.clone(), liveness: Liveness::Alive };
     assert_eq!(change, expected);
@@ -64,7 +64,7 @@ async fn watching_twice_is_harmless(subject: Subject) {
     }
 }
 
-async fn garbage_is_ignored(subject: Subject) {
+async fn invalid_packets_are_ignored(subject: Subject) {
     let mut random = StdRng::seed_from_u64(1);
     for length in (0..200).chain([1_400, 65_536]) {
         for byte in [0, 1, 0x7f, 0xff] {
@@ -72,19 +72,19 @@ async fn garbage_is_ignored(subject: Subject) {
         }
         let packet: Vec<u8> = (0..length).map(|_| random.random()).collect();
         subject.detector.receive(&packet);
-        // Its turn to look at them.
+        // Let the detector process the packets.
         tokio::task::yield_now().await;
     }
     subject.detector.watch(&subject.other);
     expect(&subject.detector, &subject.other, Liveness::Alive).await;
 }
 
-/// Nothing here waits, so nothing is taken out of any queue before all is said.
-async fn packets_by_the_thousand_do_not_make_it_wait_or_forget_whom_to_watch(subject: Subject) {
+/// The test does not yield during the flood, so no queue is drained until all calls are made.
+async fn packet_flood_neither_blocks_nor_drops_watch_request(subject: Subject) {
     for _ in 0..FLOOD {
         subject.detector.receive(b"garbage");
     }
-    subject.detector.reannounce(&member(1, 2));
+    subject.detector.reannounce(&node_info(1, 2));
     subject.detector.watch(&subject.other);
     for _ in 0..FLOOD {
         subject.detector.receive(b"garbage");
@@ -92,11 +92,11 @@ async fn packets_by_the_thousand_do_not_make_it_wait_or_forget_whom_to_watch(sub
     expect(&subject.detector, &subject.other, Liveness::Alive).await;
 }
 
-async fn there_are_no_changes_after_leaving(subject: Subject) {
+async fn no_changes_are_reported_after_leaving(subject: Subject) {
     subject.detector.watch(&subject.other);
     expect(&subject.detector, &subject.other, Liveness::Alive).await;
     timeout(FEW_SECONDS, subject.detector.leave()).await.expect("it does not leave");
-    // What was seen before may still be told.
+    // Changes from before leaving may still be reported.
     let ending = async { while subject.detector.next_change().await.is_some() {} };
     timeout(FEW_SECONDS, ending).await.expect("the changes do not end");
     subject.detector.watch(&subject.other);
@@ -105,17 +105,17 @@ async fn there_are_no_changes_after_leaving(subject: Subject) {
     timeout(FEW_SECONDS, subject.detector.leave()).await.expect("it does not leave twice");
 }
 
-async fn a_change_is_not_lost_when_waiting_for_it_is_given_up(subject: Subject) {
+async fn next_change_is_cancel_safe(subject: Subject) {
     for _ in 0..20 {
-        let given_up = timeout(Duration::from_millis(1), subject.detector.next_change()).await;
-        assert!(given_up.is_err(), "{given_up:?}");
+        let cancelled = timeout(Duration::from_millis(1), subject.detector.next_change()).await;
+        assert!(cancelled.is_err(), "{cancelled:?}");
     }
     subject.detector.watch(&subject.other);
     expect(&subject.detector, &subject.other, Liveness::Alive).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_know_one_member_find_all_others() {
+async fn nodes_discover_all_peers_through_one_node() {
     let lan = Lan::default();
     let detectors = lan.start(5).await;
     for (number, detector) in (1..).zip(&detectors) {
@@ -124,37 +124,37 @@ async fn members_that_know_one_member_find_all_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_falls_silent_is_down_within_seconds_and_alive_when_it_speaks_again() {
+async fn silent_node_is_down_within_seconds_and_alive_on_return() {
     let lan = Lan::default();
     let detectors = lan.start(3).await;
     for _ in 0..3 {
-        lan.network.cut_off(&member(3, 1).grpc_addr);
-        within_seconds(&detectors[..2], &member(3, 1), Liveness::Down).await;
+        lan.network.cut_off(&node_info(3, 1).grpc_addr);
+        within_seconds(&detectors[..2], &node_info(3, 1), Liveness::Down).await;
         lan.network.heal();
-        within_seconds(&detectors[..2], &member(3, 1), Liveness::Alive).await;
+        within_seconds(&detectors[..2], &node_info(3, 1), Liveness::Alive).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_sides_of_a_partition_are_down_for_each_other_until_it_heals() {
+async fn partitioned_nodes_see_each_other_down_until_healed() {
     let lan = Lan::default();
     let detectors = lan.start(2).await;
-    lan.network.cut_off(&member(1, 1).grpc_addr);
-    within_seconds(&detectors[..1], &member(2, 1), Liveness::Down).await;
-    expect(&detectors[1], &member(1, 1), Liveness::Down).await;
+    lan.network.cut_off(&node_info(1, 1).grpc_addr);
+    within_seconds(&detectors[..1], &node_info(2, 1), Liveness::Down).await;
+    expect(&detectors[1], &node_info(1, 1), Liveness::Down).await;
     // However long it lasts.
     tokio::time::sleep(Duration::from_secs(3_600)).await;
     lan.network.heal();
-    within_seconds(&detectors[..1], &member(2, 1), Liveness::Alive).await;
-    expect(&detectors[1], &member(1, 1), Liveness::Alive).await;
+    within_seconds(&detectors[..1], &node_info(2, 1), Liveness::Alive).await;
+    expect(&detectors[1], &node_info(1, 1), Liveness::Alive).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_were_all_cut_off_from_each_other_find_back() {
+async fn fully_partitioned_nodes_reconnect_after_healing() {
     let lan = Lan::default();
     let detectors = lan.start(4).await;
     for id in 1..=4 {
-        lan.network.cut_off(&member(id, 1).grpc_addr);
+        lan.network.cut_off(&node_info(id, 1).grpc_addr);
     }
     for (me, detector) in (1..).zip(&detectors) {
         let mut up: Vec<_> = (1..=4).filter(|id| *id != me).map(NodeId::new).collect();
@@ -170,47 +170,47 @@ async fn members_that_were_all_cut_off_from_each_other_find_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_was_started_again_is_alive_in_its_new_generation() {
+async fn restarted_node_is_alive_with_new_generation() {
     let lan = Lan::default();
     let detectors = lan.start(3).await;
     for generation in 2..4 {
-        let reborn = lan.swim(&member(3, generation), CLUSTER);
-        reborn.watch(&member(1, 1));
-        within_seconds(&detectors[..2], &member(3, generation), Liveness::Alive).await;
+        let reborn = lan.swim(&node_info(3, generation), CLUSTER);
+        reborn.watch(&node_info(1, 1));
+        within_seconds(&detectors[..2], &node_info(3, generation), Liveness::Alive).await;
         // Held until the next one has taken its address.
         lan.keep(reborn);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_states_itself_anew_is_alive_in_that_generation() {
+async fn reannounced_node_is_alive_with_new_generation() {
     let lan = Lan::default();
     let detectors = lan.start(3).await;
-    detectors[2].reannounce(&member(3, 7));
-    within_seconds(&detectors[..2], &member(3, 7), Liveness::Alive).await;
+    detectors[2].reannounce(&node_info(3, 7));
+    within_seconds(&detectors[..2], &node_info(3, 7), Liveness::Alive).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_leaves_is_down_for_all_without_anybody_having_to_wait_for_it() {
+async fn leaving_node_is_promptly_reported_down() {
     let lan = Lan::default();
     let detectors = lan.start(3).await;
     timeout(FEW_SECONDS, detectors[2].leave()).await.unwrap();
-    within_seconds(&detectors[..2], &member(3, 1), Liveness::Down).await;
+    within_seconds(&detectors[..2], &node_info(3, 1), Liveness::Down).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_is_not_there_yet_is_alive_once_it_is() {
+async fn node_watched_before_it_starts_becomes_alive() {
     let lan = Lan::default();
-    let early = lan.swim(&member(1, 1), CLUSTER);
-    early.watch(&member(2, 1));
+    let early = lan.swim(&node_info(1, 1), CLUSTER);
+    early.watch(&node_info(2, 1));
     tokio::time::sleep(A_WHILE).await;
-    let late = lan.swim(&member(2, 1), CLUSTER);
-    within_seconds(&[early], &member(2, 1), Liveness::Alive).await;
-    expect(&late, &member(1, 1), Liveness::Alive).await;
+    let late = lan.swim(&node_info(2, 1), CLUSTER);
+    within_seconds(&[early], &node_info(2, 1), Liveness::Alive).await;
+    expect(&late, &node_info(1, 1), Liveness::Alive).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn packets_that_come_twice_and_in_another_order_mislead_nobody() {
+async fn duplicated_and_reordered_packets_cause_no_false_down() {
     let lan = Lan::default();
     lan.weather(Weather { repeated: 0.5, held_back: 0.3, lost: 0.0 });
     let detectors = lan.start(3).await;
@@ -223,23 +223,23 @@ async fn packets_that_come_twice_and_in_another_order_mislead_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_find_each_other_although_packets_are_lost() {
+async fn nodes_find_each_other_despite_packet_loss() {
     let lan = Lan::default();
     lan.weather(Weather { lost: 0.3, repeated: 0.2, held_back: 0.2 });
     let detectors = lan.start(3).await;
-    lan.network.cut_off(&member(3, 1).grpc_addr);
-    expect(&detectors[0], &member(3, 1), Liveness::Down).await;
+    lan.network.cut_off(&node_info(3, 1).grpc_addr);
+    expect(&detectors[0], &node_info(3, 1), Liveness::Down).await;
     lan.network.heal();
-    expect(&detectors[0], &member(3, 1), Liveness::Alive).await;
+    expect(&detectors[0], &node_info(3, 1), Liveness::Alive).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_of_another_cluster_at_the_same_address_is_nobody() {
+async fn node_of_other_cluster_is_never_reported_alive() {
     let lan = Lan::default();
-    let ours = lan.swim(&member(1, 1), CLUSTER);
-    let foreign = lan.swim(&member(2, 1), "another");
-    ours.watch(&member(2, 1));
-    foreign.watch(&member(1, 1));
+    let ours = lan.swim(&node_info(1, 1), CLUSTER);
+    let foreign = lan.swim(&node_info(2, 1), "another");
+    ours.watch(&node_info(2, 1));
+    foreign.watch(&node_info(1, 1));
     for detector in [&ours, &foreign] {
         while let Ok(change) = timeout(A_WHILE, detector.next_change()).await {
             assert_ne!(change.unwrap().liveness, Liveness::Alive);
@@ -247,27 +247,27 @@ async fn a_node_of_another_cluster_at_the_same_address_is_nobody() {
     }
 }
 
-/// A detector under test, and a member that answers it.
+/// A detector under test, and a node that answers it.
 struct Subject {
     detector: Arc<dyn FailureDetector>,
-    other: Member,
-    /// Where the other one lives.
+    other: NodeInfo,
+    /// Keeps the network and the other node's detector running.
     _lan: Lan,
 }
 
 impl Subject {
     fn swim() -> Self {
         let lan = Lan::default();
-        let other = member(2, 1);
+        let other = node_info(2, 1);
         let answering = lan.swim(&other, CLUSTER);
-        let detector = lan.swim(&member(1, 1), CLUSTER);
+        let detector = lan.swim(&node_info(1, 1), CLUSTER);
         lan.keep(answering);
         Self { detector, other, _lan: lan }
     }
 
     fn trusting() -> Self {
         let detector = Arc::new(TrustingDetector::new());
-        Self { detector, other: member(2, 1), _lan: Lan::default() }
+        Self { detector, other: node_info(2, 1), _lan: Lan::default() }
     }
 }
 
@@ -279,12 +279,12 @@ struct Lan {
     kept: Mutex<Vec<Arc<dyn FailureDetector>>>,
 }
 
-/// What happens to packets, each with this probability.
+/// The probability of each packet fault.
 #[derive(Debug, Clone, Copy, Default)]
 struct Weather {
     lost: f64,
     repeated: f64,
-    /// Until after the next one.
+    /// The packet is delayed until after the next packet.
     held_back: f64,
 }
 
@@ -297,8 +297,8 @@ impl Lan {
         self.kept.lock().unwrap().push(detector);
     }
 
-    /// Starts the detector of this member, which takes its address.
-    fn swim(&self, me: &Member, cluster: &str) -> Arc<dyn FailureDetector> {
+    /// Starts a detector for node `me` and attaches it to the network at that node's address.
+    fn swim(&self, me: &NodeInfo, cluster: &str) -> Arc<dyn FailureDetector> {
         let transport = self.network.transport(&me.grpc_addr, CLUSTER);
         let options = SwimOptions::new(me.clone(), cluster, me.id.as_u64());
         let swim = Swim::start(&options, transport);
@@ -309,7 +309,7 @@ impl Lan {
         swim
     }
 
-    /// What packets go through before a detector hears them.
+    /// Returns a packet handler that applies the configured faults before it passes packets to `detector`.
     fn ear(&self, detector: Arc<dyn FailureDetector>, seed: u64) -> super::replica::Packets {
         let weather = Arc::clone(&self.weather);
         let late: Mutex<(StdRng, Option<Vec<u8>>)> =
@@ -334,11 +334,12 @@ impl Lan {
         })
     }
 
-    /// As many members as this, all of which see each other. They were told of the first only.
+    /// Starts `count` detectors that know only the first node, and waits until all see each other.
     async fn start(&self, count: u64) -> Vec<Arc<dyn FailureDetector>> {
-        let detectors: Vec<_> = (1..=count).map(|id| self.swim(&member(id, 1), CLUSTER)).collect();
+        let detectors: Vec<_> =
+            (1..=count).map(|id| self.swim(&node_info(id, 1), CLUSTER)).collect();
         for detector in detectors.iter().skip(1) {
-            detector.watch(&member(1, 1));
+            detector.watch(&node_info(1, 1));
         }
         for (me, detector) in (1..).zip(&detectors) {
             see_all(me, count, detector).await;
@@ -348,12 +349,12 @@ impl Lan {
 
     async fn leave(&self, number: u64, detector: &Arc<dyn FailureDetector>) {
         timeout(FEW_SECONDS, detector.leave()).await.expect("it does not leave");
-        self.network.detach(&member(number, 1).grpc_addr);
+        self.network.detach(&node_info(number, 1).grpc_addr);
     }
 }
 
-fn member(id: u64, generation: u64) -> Member {
-    Member {
+fn node_info(id: u64, generation: u64) -> NodeInfo {
+    NodeInfo {
         id: NodeId::new(id),
         generation,
         phase: Phase::Joined,
@@ -367,7 +368,7 @@ async fn next(detector: &Arc<dyn FailureDetector>) -> LivenessChange {
     change.expect("nothing is reported").expect("the detector has ended")
 }
 
-/// Waits until this member has reported all others alive.
+/// Waits until this node has reported all others alive.
 async fn see_all(me: u64, count: u64, detector: &Arc<dyn FailureDetector>) {
     let mut unseen: Vec<_> = (1..=count).filter(|id| *id != me).map(NodeId::new).collect();
     while !unseen.is_empty() {
@@ -376,8 +377,8 @@ async fn see_all(me: u64, count: u64, detector: &Arc<dyn FailureDetector>) {
     }
 }
 
-/// Waits until this is reported of a member in this generation.
-async fn expect(detector: &Arc<dyn FailureDetector>, of: &Member, liveness: Liveness) {
+/// Waits until `detector` reports `liveness` for this generation of node `of`.
+async fn expect(detector: &Arc<dyn FailureDetector>, of: &NodeInfo, liveness: Liveness) {
     loop {
         let change = next(detector).await;
         if (change.id, change.generation, change.liveness) == (of.id, of.generation, liveness) {
@@ -387,8 +388,8 @@ async fn expect(detector: &Arc<dyn FailureDetector>, of: &Member, liveness: Live
     }
 }
 
-/// Waits until all of these have reported it, for no longer than a few seconds.
-async fn within_seconds(detectors: &[Arc<dyn FailureDetector>], of: &Member, liveness: Liveness) {
+/// Waits until all `detectors` report `liveness` for node `of`. Fails if that takes `FEW_SECONDS` or more.
+async fn within_seconds(detectors: &[Arc<dyn FailureDetector>], of: &NodeInfo, liveness: Liveness) {
     let began = Instant::now();
     for detector in detectors {
         expect(detector, of, liveness).await;

@@ -1,5 +1,5 @@
-//! Backups of a log on disk: what is in them, whatever happens to the log meanwhile, and that nothing
-//! passes for one that is not all of it.
+//! Backups of a log on disk: what they contain under concurrent appends and compactions, and that an
+//! incomplete backup is rejected.
 
 use std::fs;
 use std::path::Path;
@@ -16,15 +16,15 @@ use tokio::task::JoinSet;
 use super::logs_on_disk::{Held, entry, key, open, options, valued, write};
 
 #[tokio::test]
-async fn a_backup_holds_every_record_in_its_order_and_can_be_installed_elsewhere() {
+async fn backup_restores_all_records_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path()).await.unwrap();
     let expunged = Version::new(Timestamp::from_nanos(3), NodeId::new(1));
     let records = [
         vec![LogRecord::ClockBound(Timestamp::from_nanos(9)), write(1, 1)],
-        vec![write(2, 2), LogRecord::Horizon(Timestamp::from_nanos(2))],
+        vec![write(2, 2), LogRecord::GcWatermark(Timestamp::from_nanos(2))],
         vec![LogRecord::Expunged { key: key(2), version: expunged }, write(5, 2)],
-        vec![LogRecord::Horizon(Timestamp::ZERO), write(4, 3)],
+        vec![LogRecord::GcWatermark(Timestamp::ZERO), write(4, 3)],
     ];
     assert_eq!(restored(&taken(&log).await).await.unwrap(), []);
     for (count, append) in records.iter().enumerate() {
@@ -38,7 +38,7 @@ async fn a_backup_holds_every_record_in_its_order_and_can_be_installed_elsewhere
 }
 
 #[tokio::test]
-async fn what_is_appended_after_it_began_is_not_in_it_however_slowly_it_is_taken() {
+async fn backup_excludes_records_appended_after_it_started() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path()).await.unwrap();
     let before: Vec<_> = (1..=200).map(|time| large(time, time)).collect();
@@ -59,7 +59,7 @@ async fn what_is_appended_after_it_began_is_not_in_it_however_slowly_it_is_taken
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_beside_appends_and_compactions_is_a_prefix_with_all_that_was_acknowledged() {
+async fn concurrent_backup_is_prefix_with_all_acknowledged_records() {
     let dir = tempfile::tempdir().unwrap();
     let log = Arc::new(open(dir.path()).await.unwrap().0);
     let stop = Arc::new(AtomicBool::new(false));
@@ -99,7 +99,7 @@ async fn a_backup_beside_appends_and_compactions_is_a_prefix_with_all_that_was_a
         let least = acknowledged.lock().unwrap().len() as u64;
         let backup = match log.backup().await {
             Ok(stream) => rest(stream).await.unwrap(),
-            // It changes very often here.
+            // Compactions replace the log's files very often in this test.
             Err(LogError::Overloaded) => continue,
             Err(error) => panic!("{error}"),
         };
@@ -118,8 +118,8 @@ async fn a_backup_beside_appends_and_compactions_is_a_prefix_with_all_that_was_a
 }
 
 #[tokio::test]
-#[ignore = "reads thousands of backups; run by make test-long"]
-async fn a_backup_that_is_cut_off_or_changed_anywhere_is_refused() {
+#[ignore = "reads thousands of backups; run by make verify PARTS=long"]
+async fn truncated_or_modified_backup_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path()).await.unwrap();
     log.append(&[write(1, 1), write(2, 2), write(3, 1)]).await.unwrap();
@@ -145,7 +145,7 @@ async fn a_backup_that_is_cut_off_or_changed_anywhere_is_refused() {
 }
 
 #[tokio::test]
-async fn a_log_that_does_not_read_back_is_not_backed_up_and_goes_on() {
+async fn corrupt_log_fails_backup_but_accepts_appends() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path()).await.unwrap();
     for time in 1..=3 {
@@ -166,7 +166,7 @@ async fn a_log_that_does_not_read_back_is_not_backed_up_and_goes_on() {
 }
 
 #[tokio::test]
-async fn a_backup_before_the_replay_or_after_closing_is_refused_and_so_is_one_of_memory() {
+async fn backup_is_rejected_before_replay_after_close_and_in_memory() {
     let dir = tempfile::tempdir().unwrap();
     let unread = FileAof::open(options(dir.path())).unwrap();
     assert!(matches!(unread.backup().await.err(), Some(LogError::Failed(_))));
@@ -191,7 +191,7 @@ async fn rest(mut stream: Box<dyn BackupStream>) -> Result<Vec<u8>, LogError> {
     Ok(bytes)
 }
 
-/// What a node that starts on these bytes replays.
+/// Installs these bytes as a backup and returns the records that a node replays from it.
 async fn restored(bytes: &[u8]) -> Result<Vec<LogRecord>, LogError> {
     let (backup, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     fs::write(backup.path().join("0000000000000001.snap"), bytes).unwrap();
@@ -199,7 +199,7 @@ async fn restored(bytes: &[u8]) -> Result<Vec<LogRecord>, LogError> {
     Ok(open(dir.path()).await?.1)
 }
 
-/// Holds what is acknowledged when the log has gone on.
+/// A snapshot source with all writes that are acknowledged once the log has switched segments.
 struct Settles(Arc<Mutex<Vec<u64>>>);
 
 #[async_trait]

@@ -1,9 +1,9 @@
-//! What `FileAof` makes of a log that is not as it was written: cut, flipped, zeroed, rearranged.
+//! How `FileAof` handles a damaged log: truncated, bit-flipped, zeroed or rearranged.
 //!
-//! A log of about 4 KiB is damaged in every place, and each time the reader is compared with what
-//! follows from the places of its records alone: damage with an intact record behind it is refused,
-//! by file and offset, and nothing is changed; damage at the very end is the rest of a write that a
-//! crash interrupted, and is cut. In no case is anything replayed but a prefix of what was written.
+//! A log of about 4 KiB is damaged at every position. The expected result follows from the record offsets
+//! alone. Damage followed by an intact record is rejected with file and offset, and nothing is changed. Damage
+//! at the very end is a torn write from a crash, and is truncated. Only a prefix of what was written is ever
+//! replayed.
 
 use std::fs;
 use std::ops::Range;
@@ -15,12 +15,12 @@ use lally::domain::{Entry, Key, KeyedEntry, NodeId, Timestamp, Value, Version};
 use lally::ports::{LogError, LogRecord, OpLog, Replayed};
 use tempfile::TempDir;
 
-/// Bytes that a disk loses at a time.
+/// The size of a disk sector, the unit in which a disk loses data.
 const SECTOR_BYTES: usize = 512;
 
 #[tokio::test]
-#[ignore = "reads thousands of logs; run by make test-long"]
-async fn a_log_cut_at_any_byte_gives_the_records_before_the_cut() {
+#[ignore = "reads thousands of logs; run by make verify PARTS=long"]
+async fn log_truncated_at_any_byte_replays_preceding_records() {
     let sample = Sample::new().await;
     for length in 0..=sample.bytes.len() {
         sample.check(&sample.bytes[..length]).await;
@@ -28,7 +28,7 @@ async fn a_log_cut_at_any_byte_gives_the_records_before_the_cut() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_any_byte_is_noticed() {
+async fn flipped_bit_in_any_byte_is_detected() {
     let sample = Sample::new().await;
     for at in 0..sample.bytes.len() {
         let mut damaged = sample.bytes.clone();
@@ -37,9 +37,9 @@ async fn a_flipped_bit_in_any_byte_is_noticed() {
     }
 }
 
-/// The header, the first records and the last ones; beyond them every 32nd byte.
+/// Flips each bit of the header, of the first and last records, and of every 32nd byte between them.
 #[tokio::test]
-async fn every_flipped_bit_is_noticed() {
+async fn flip_of_any_bit_position_is_detected() {
     let sample = Sample::new().await;
     let (few, last) = (sample.bounds[3], sample.bounds[sample.records.len() - 2]);
     for at in (0..sample.bytes.len()).filter(|at| *at < few || *at >= last || at % 32 == 0) {
@@ -52,7 +52,7 @@ async fn every_flipped_bit_is_noticed() {
 }
 
 #[tokio::test]
-async fn zeroed_sectors_are_noticed() {
+async fn zeroed_sectors_are_detected() {
     let sample = Sample::new().await;
     let sectors = sample.bytes.len().div_ceil(SECTOR_BYTES);
     for first in 0..sectors {
@@ -65,9 +65,9 @@ async fn zeroed_sectors_are_noticed() {
     }
 }
 
-/// A header is on disk before its file has a name, so zeros are no torn tail of one.
+/// The header is on disk before the file gets its name, so an all-zero file cannot be a torn write.
 #[tokio::test]
-async fn a_file_of_zeros_is_damaged_however_short() {
+async fn all_zero_file_of_any_length_is_corrupt() {
     let sample = Sample::new().await;
     for length in (0..=sample.bounds[0] + 1).chain([511, 512, 513, 4_096, 1 << 20]) {
         sample.check_refused_at(&vec![0; length], 0, 0).await;
@@ -75,7 +75,7 @@ async fn a_file_of_zeros_is_damaged_however_short() {
 }
 
 #[tokio::test]
-async fn a_tail_that_was_never_written_is_cut() {
+async fn trailing_filler_bytes_are_truncated() {
     let sample = Sample::new().await;
     for bytes in [1, 19, 20, 24, 511, 4_096, (1 << 20) - 1, 1 << 20, (1 << 20) + 20, 3 << 20] {
         for filler in [0, 0xff, 1] {
@@ -87,7 +87,7 @@ async fn a_tail_that_was_never_written_is_cut() {
 }
 
 #[tokio::test]
-async fn a_record_that_is_missing_is_noticed() {
+async fn missing_record_is_detected() {
     let sample = Sample::new().await;
     for at in 0..sample.records.len() {
         let rest = &sample.bytes[sample.bounds[at + 1]..];
@@ -101,7 +101,7 @@ async fn a_record_that_is_missing_is_noticed() {
 }
 
 #[tokio::test]
-async fn two_records_that_have_changed_places_are_noticed() {
+async fn swapped_records_are_detected() {
     let sample = Sample::new().await;
     for one in 0..sample.records.len() {
         for other in one + 1..sample.records.len() {
@@ -116,7 +116,7 @@ async fn two_records_that_have_changed_places_are_noticed() {
 }
 
 #[tokio::test]
-async fn a_record_that_stands_there_twice_is_noticed() {
+async fn duplicated_record_is_detected() {
     let sample = Sample::new().await;
     for at in 0..sample.records.len() {
         let (before, rest) = sample.bytes.split_at(sample.bounds[at + 1]);
@@ -126,7 +126,7 @@ async fn a_record_that_stands_there_twice_is_noticed() {
 }
 
 #[tokio::test]
-async fn a_record_of_another_log_is_not_one_of_this() {
+async fn record_from_other_log_is_detected() {
     let (sample, other) = (Sample::new().await, Sample::new().await);
     assert_eq!(sample.bounds, other.bounds);
     for at in 0..sample.records.len() {
@@ -142,7 +142,7 @@ async fn a_record_of_another_log_is_not_one_of_this() {
 
 /// The search for intact records reads the file in parts; a header may lie across two of them.
 #[tokio::test]
-async fn an_intact_record_far_behind_the_damage_is_found() {
+async fn intact_record_far_after_damage_is_found() {
     const SEARCHED_AT_A_TIME: usize = 1 << 20;
     for shift in 0..32 {
         let large = "v".repeat(SEARCHED_AT_A_TIME - 78 + shift);
@@ -159,7 +159,7 @@ async fn an_intact_record_far_behind_the_damage_is_found() {
 }
 
 #[tokio::test]
-async fn a_log_whose_torn_tail_was_cut_is_appended_to_as_any_other() {
+async fn log_accepts_appends_after_torn_tail_is_truncated() {
     let sample = Sample::new().await;
     let step = if cfg!(debug_assertions) { 13 } else { 1 };
     for length in (sample.bounds[0]..sample.bytes.len()).step_by(step) {
@@ -180,7 +180,7 @@ async fn a_log_whose_torn_tail_was_cut_is_appended_to_as_any_other() {
 }
 
 #[tokio::test]
-async fn an_append_that_is_cut_anywhere_is_dropped_as_a_whole() {
+async fn torn_append_is_dropped_entirely() {
     let sample = Sample::of(vec![write(1, "before", Some("v"))]).await;
     let commit = [write(2, "a", Some("v")), write(3, "b", None), write(4, "c", Some("v"))];
     let log = sample.open().await.log;
@@ -195,7 +195,7 @@ async fn an_append_that_is_cut_anywhere_is_dropped_as_a_whole() {
 }
 
 #[tokio::test]
-async fn a_log_that_was_refused_is_refused_again() {
+async fn corrupt_log_is_rejected_on_every_open() {
     let sample = Sample::new().await;
     let mut damaged = sample.bytes.clone();
     damaged[sample.bounds[2] + 3] ^= 4;
@@ -210,7 +210,7 @@ async fn a_log_that_was_refused_is_refused_again() {
 }
 
 #[tokio::test]
-async fn a_log_of_another_cluster_is_refused_by_both_names() {
+async fn log_of_other_cluster_is_rejected_naming_both_clusters() {
     let sample = Sample::new().await;
     sample.put(&sample.bytes);
     let options = AofOptions::new(sample.dir.path(), "green", NodeId::new(1));
@@ -222,7 +222,7 @@ async fn a_log_of_another_cluster_is_refused_by_both_names() {
 }
 
 #[tokio::test]
-async fn a_second_segment_is_read_after_the_first_and_appended_to() {
+async fn second_segment_is_replayed_last_and_receives_appends() {
     let sample = Sample::new().await;
     let second = sample.segment(2);
     let mut expected = sample.records.clone();
@@ -246,7 +246,7 @@ async fn a_second_segment_is_read_after_the_first_and_appended_to() {
 }
 
 #[tokio::test]
-async fn a_segment_that_is_missing_empty_or_there_twice_is_noticed() {
+async fn missing_empty_or_duplicated_segment_is_detected() {
     let sample = Sample::new().await;
     let (second, next) = (sample.segment(2), 1 + sample.records.len() as u64);
     let refused_at = async |segment: &Path| {
@@ -269,16 +269,16 @@ async fn a_segment_that_is_missing_empty_or_there_twice_is_noticed() {
     assert_eq!(refused_at(&second).await, 0);
 }
 
-/// A log and where its records stand.
+/// An intact log and the offsets of its records.
 struct Sample {
     dir: TempDir,
     bytes: Vec<u8>,
-    /// Where each record begins, the first one after the file's header; at last, where they end.
+    /// The start offset of each record, followed by the end offset of the last record.
     bounds: Vec<usize>,
     records: Vec<LogRecord>,
 }
 
-/// What came of opening a log.
+/// The result of opening and replaying a log.
 struct Opened {
     log: FileAof,
     visited: Vec<LogRecord>,
@@ -304,7 +304,7 @@ impl Sample {
     }
 
     async fn of(records: Vec<LogRecord>) -> Self {
-        // In memory where there is such a place: there are thousands of damages to write down.
+        // Use a RAM disk if there is one: the tests write thousands of damaged logs.
         let memory = Path::new("/dev/shm");
         let place = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
         let dir = tempfile::tempdir_in(place).unwrap();
@@ -349,7 +349,7 @@ impl Sample {
         Opened { log, visited, outcome }
     }
 
-    /// Opens the log as it is in these bytes, and holds what comes of it against what must.
+    /// Opens `damaged` as the log, and checks that it is truncated or rejected as expected.
     async fn check(&self, damaged: &[u8]) {
         let intact = |record: &usize| {
             damaged.get(self.place(*record)) == Some(&self.bytes[self.place(*record)])
@@ -377,7 +377,7 @@ impl Sample {
         assert!(left == self.bytes[..self.bounds[good]], "not cut after record {good}");
     }
 
-    /// The record of this number does not stand where it should, and intact ones follow.
+    /// Checks that the log is rejected at the offset of record number `record`.
     async fn check_refused(&self, damaged: &[u8], record: usize) {
         self.check_refused_at(damaged, self.bounds[record] as u64, record).await;
     }

@@ -1,5 +1,5 @@
-//! Logs that are compacted, or half compacted, or damaged since: whatever is there, a reader finds
-//! all of it or refuses.
+//! Logs that are compacted, partly compacted, or damaged after compaction. A reader either replays all the data
+//! or rejects the log.
 
 use std::fs;
 use std::path::Path;
@@ -14,12 +14,12 @@ use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::super::process::wait::{PATIENCE, eventually, is};
+use super::super::process::wait::{TIMEOUT, eventually, is};
 use super::logs_on_disk::{Held, entry, open, options, write};
 
 /// Some records, the snapshot of them that a compaction wrote, and one record behind it.
 struct Sample {
-    /// The directory before the compaction, when it began, and after it.
+    /// Copies of the log directory before, during and after the compaction.
     before: TempDir,
     begun: TempDir,
     after: TempDir,
@@ -56,14 +56,14 @@ impl Sample {
         Self { before, begun, after, snapshot: held, since }
     }
 
-    /// What the directory after the compaction says.
+    /// The records that the compacted log replays.
     fn all(&self) -> Vec<LogRecord> {
         self.snapshot.iter().chain([&self.since]).cloned().collect()
     }
 }
 
 #[tokio::test]
-async fn a_compaction_leaves_the_snapshot_and_the_segment_behind_it() {
+async fn compaction_leaves_only_snapshot_and_next_segment() {
     let sample = Sample::new().await;
     assert_eq!(names(sample.before.path()), [FIRST]);
     assert_eq!(names(sample.begun.path()), [FIRST, SECOND]);
@@ -73,11 +73,11 @@ async fn a_compaction_leaves_the_snapshot_and_the_segment_behind_it() {
 }
 
 #[tokio::test]
-async fn a_crash_at_any_step_of_a_compaction_leaves_the_old_or_the_new() {
+async fn crash_during_compaction_leaves_old_or_new_log() {
     let sample = Sample::new().await;
     let old: Vec<_> = (1..=30).map(|time| write(time, time % 3)).collect();
     let snapshot = fs::read(sample.after.path().join(SNAPSHOT)).unwrap();
-    // While the draft is written.
+    // A crash while the temporary snapshot file is written.
     for length in (0..=snapshot.len()).step_by(7) {
         let dir = copied(sample.begun.path());
         let draft = dir.path().join("0000000000000002.snap.new");
@@ -102,7 +102,7 @@ async fn a_crash_at_any_step_of_a_compaction_leaves_the_old_or_the_new() {
     }
 }
 
-/// The entries of a snapshot; tells how often the log had been synced when the last was taken.
+/// A snapshot source that records the log's sync count at the moment its last entry is read.
 struct Forced {
     log: Arc<FileAof>,
     held: Option<Vec<KeyedEntry>>,
@@ -124,10 +124,10 @@ impl SnapshotEntries for Forced {
     }
 }
 
-// A snapshot holds entries that were written while it was. A power cut would keep them, and take what
-// was written before them, otherwise.
+// A snapshot can contain entries that were written while it was taken. Without a sync, a power cut could keep
+// those and lose earlier writes.
 #[tokio::test]
-async fn the_log_is_synced_up_to_the_last_entry_of_a_snapshot_before_that_counts() {
+async fn log_is_synced_before_snapshot_is_committed() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path()).await.unwrap();
     let (log, when_taken) = (Arc::new(log), Arc::default());
@@ -135,12 +135,12 @@ async fn the_log_is_synced_up_to_the_last_entry_of_a_snapshot_before_that_counts
     let held = Some(vec![entry(&write(1, 1))]);
     let source = Forced { log: Arc::clone(&log), held, when_taken: Arc::clone(&when_taken) };
     log.compact(Box::new(source)).await.unwrap();
-    // The policy is `never`: nobody else forces it.
+    // The policy is `never`: nothing else forces it.
     assert_eq!(log.stats().syncs.count(), *when_taken.lock().unwrap() + 1);
 }
 
 #[tokio::test]
-async fn any_change_to_a_snapshot_is_noticed() {
+async fn any_snapshot_corruption_is_detected() {
     let sample = Sample::new().await;
     let dir = copied(sample.after.path());
     let path = dir.path().join(SNAPSHOT);
@@ -169,7 +169,7 @@ async fn any_change_to_a_snapshot_is_noticed() {
 }
 
 #[tokio::test]
-async fn a_snapshot_without_the_segment_behind_it_is_refused() {
+async fn snapshot_without_next_segment_is_rejected() {
     let sample = Sample::new().await;
     let missing = copied(sample.after.path());
     fs::remove_file(missing.path().join(SECOND)).unwrap();
@@ -186,7 +186,7 @@ async fn a_snapshot_without_the_segment_behind_it_is_refused() {
 }
 
 #[tokio::test]
-async fn segments_whose_snapshot_is_gone_are_refused() {
+async fn segments_without_their_snapshot_are_rejected() {
     let sample = Sample::new().await;
     let dir = copied(sample.after.path());
     fs::remove_file(dir.path().join(SNAPSHOT)).unwrap();
@@ -194,7 +194,7 @@ async fn segments_whose_snapshot_is_gone_are_refused() {
 }
 
 #[tokio::test]
-async fn a_compacted_log_or_its_snapshot_alone_can_be_installed_elsewhere() {
+async fn compacted_log_or_snapshot_alone_can_be_installed() {
     let sample = Sample::new().await;
     let sources = [
         (sample.after.path().to_owned(), sample.all()),
@@ -210,7 +210,7 @@ async fn a_compacted_log_or_its_snapshot_alone_can_be_installed_elsewhere() {
 
 // What an earlier compaction could not remove, for instance.
 #[tokio::test]
-async fn the_length_of_a_log_is_that_of_the_files_that_count() {
+async fn log_size_excludes_obsolete_files() {
     let dir = tempfile::tempdir().unwrap();
     let log = Arc::new(open(dir.path()).await.unwrap().0);
     log.append(&[write(1, 1)]).await.unwrap();
@@ -223,7 +223,7 @@ async fn the_length_of_a_log_is_that_of_the_files_that_count() {
     assert_eq!(compacted.bytes_after, length_of(dir.path(), &[SECOND, SNAPSHOT]));
 }
 
-/// Says when it is asked, and answers when it may.
+/// A snapshot source that signals when it is read, then blocks until it is released.
 struct Gated {
     asked: Option<oneshot::Sender<()>>,
     may_answer: Option<mpsc::Receiver<()>>,
@@ -244,7 +244,7 @@ impl SnapshotEntries for Gated {
     }
 }
 
-/// Begins a compaction for which nobody waits; it goes on when it is told to.
+/// Starts a compaction and drops its future. The compaction is blocked until the returned sender is used.
 async fn compact_unwatched(log: &FileAof) -> mpsc::SyncSender<()> {
     let (asked, is_asked) = oneshot::channel();
     let (answer, may_answer) = mpsc::sync_channel(1);
@@ -257,19 +257,19 @@ async fn compact_unwatched(log: &FileAof) -> mpsc::SyncSender<()> {
 }
 
 #[tokio::test]
-async fn a_compaction_that_nobody_waits_for_counts() {
+async fn compaction_completes_after_caller_cancels() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path()).await.unwrap();
     log.append(&[write(1, 1)]).await.unwrap();
     compact_unwatched(&log).await.send(()).unwrap();
-    eventually("the old segment is removed", PATIENCE, || {
+    eventually("the old segment is removed", TIMEOUT, || {
         is(!dir.path().join(FIRST).exists(), names(dir.path()).join(", "))
     });
     assert_eq!(log.stats().bytes, length_of(dir.path(), &[SECOND, SNAPSHOT]));
 }
 
 #[tokio::test]
-async fn a_log_that_is_closed_waits_for_a_compaction_that_nobody_else_waits_for() {
+async fn close_waits_for_abandoned_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let log = Arc::new(open(dir.path()).await.unwrap().0);
     log.append(&[write(1, 1)]).await.unwrap();
@@ -285,17 +285,17 @@ async fn a_log_that_is_closed_waits_for_a_compaction_that_nobody_else_waits_for(
 }
 
 #[tokio::test]
-async fn a_log_that_is_closed_waits_for_no_compaction_for_ever() {
+async fn close_does_not_wait_forever_for_stuck_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path()).await.unwrap();
     log.append(&[write(1, 1)]).await.unwrap();
     let _never = compact_unwatched(&log).await;
-    timeout(PATIENCE, log.close()).await.unwrap().unwrap();
+    timeout(TIMEOUT, log.close()).await.unwrap().unwrap();
     drop(log);
     assert_eq!(open(dir.path()).await.unwrap().1, [write(1, 1)]);
 }
 
-/// Holds these, and copies the directory when it is asked.
+/// A snapshot source with fixed entries that copies the log directory in the middle of the compaction.
 struct Source {
     held: Option<Vec<KeyedEntry>>,
     dir: std::path::PathBuf,

@@ -1,11 +1,11 @@
-//! A log of 64 KiB, damaged in every place and in every way: 0 wrong values.
+//! Damages a 64 KiB log at every position and in every way, and checks that no wrong value is ever read.
 //!
-//! Each damaged log is read by what a start reads with (`verify_log`), and what comes of it is held
-//! against what follows from the places of its records alone: a prefix of what was written and then
-//! the refusal by file and offset, or, at the very end, a torn tail. What `lally log check` says of it
-//! must be the same. In `log_damage` a small log goes through whole starts, which cut and append.
+//! Each damaged log is read with `verify_log`, the reader used at startup. The expected result follows from the
+//! record offsets alone: a prefix of what was written, then either an error with file and offset or, at the very
+//! end, a torn tail. `lally log check` must agree. `log_damage` runs full startups, which truncate and append,
+//! on a smaller log.
 //!
-//! `cargo test` takes every so many-th place; `make damage` every one, and writes down the numbers.
+//! `cargo test` samples every n-th position. `make verify PARTS=damage` tries all positions and saves the results.
 
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
@@ -27,7 +27,7 @@ const SALT_AT: usize = 36;
 /// The longest payload that a record may have.
 const MAX_PAYLOAD: u32 = (16 << 20) + 4_096;
 
-/// What came of the damaged logs of one kind.
+/// Counts of the outcomes for one kind of damage.
 #[derive(Debug, Clone, Copy, Default)]
 struct Tally {
     logs: u64,
@@ -47,21 +47,21 @@ impl Tally {
     }
 }
 
-/// How much of everything is tried.
+/// The sampling steps. A step of n tries every n-th case.
 #[derive(Clone, Copy)]
 struct Size {
-    /// Of places.
+    /// The step between byte positions.
     every: usize,
-    /// Of flipped bits.
+    /// The step between flipped bits.
     every_bit: usize,
-    /// Of pairs of records.
+    /// The step between swapped pairs of records.
     every_pair: usize,
 }
 
 const SMALL: Size = Size { every: 37, every_bit: 211, every_pair: 307 };
 const FULL: Size = Size { every: 1, every_bit: 1, every_pair: 1 };
 
-/// An attack: what it is called, how many logs it makes, and the log of a number.
+/// One kind of damage: its name, its number of cases, and a function that runs case n.
 struct Attack {
     name: &'static str,
     count: usize,
@@ -70,8 +70,8 @@ struct Attack {
 }
 
 #[tokio::test]
-#[ignore = "a campaign; run by make damage"]
-async fn a_log_of_64_kib_damaged_in_any_way_gives_no_wrong_value() {
+#[ignore = "a campaign; run by make verify PARTS=damage"]
+async fn damaged_log_never_yields_wrong_value() {
     let full = std::env::var_os("LALLY_TEST_DAMAGE").is_some();
     let size = if full { FULL } else { SMALL };
     let sample = Sample::new().await;
@@ -96,7 +96,7 @@ async fn a_log_of_64_kib_damaged_in_any_way_gives_no_wrong_value() {
     let mut report = String::new();
     for attack in &attacks {
         let began = Instant::now();
-        let tally = carry_out(attack, &sample);
+        let tally = execute(attack, &sample);
         assert!(tally.logs > 0, "{}", attack.name);
         let Tally { logs, refused, cut, intact, records } = tally;
         let (name, seconds) = (attack.name, began.elapsed().as_secs());
@@ -111,7 +111,7 @@ async fn a_log_of_64_kib_damaged_in_any_way_gives_no_wrong_value() {
         let (bytes, records) = (sample.bytes.len(), sample.records.len());
         format!(
             "# Damage, {}\n\n\
-             Revision {}, `make damage`, {}: a log of {bytes} bytes with {records} records, damaged \
+             Revision {}, `make verify PARTS=damage`, {}: a log of {bytes} bytes with {records} records, damaged \
              in every place. Each damaged log is read as a start reads it; *refused* by file and offset, \
              *cut* as a torn tail, or *intact* where the damage changed nothing. What was read is held \
              against what was written: a value that was not written there ends the run.\n\n{HEAD}{report}",
@@ -125,8 +125,8 @@ async fn a_log_of_64_kib_damaged_in_any_way_gives_no_wrong_value() {
 const HEAD: &str = "| damage | logs | refused | cut | intact | records read | time |\n\
                     |---|---|---|---|---|---|---|\n";
 
-/// On all cores, each with a log of its own.
-fn carry_out(attack: &Attack, sample: &Sample) -> Tally {
+/// Runs the cases of `attack` on up to 8 threads, each with its own copy of the log.
+fn execute(attack: &Attack, sample: &Sample) -> Tally {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(8);
     let mut tally = Tally::default();
     std::thread::scope(|scope| {
@@ -213,7 +213,7 @@ fn swap(lab: &Lab, pair: usize, tally: &mut Tally) {
     lab.rewrite(&damaged, Verdict::Refused { good: one }, tally);
 }
 
-/// Lengths with right and wrong checksums of the head and of the payload, as far as there is one.
+/// Sets a record's length field to 0, 1 or a maximum, with valid and invalid header and payload checksums.
 fn lengths(lab: &Lab, number: usize, tally: &mut Tally) {
     let (record, how) = (number / 16, number % 16);
     let lengths = [0, 1, MAX_PAYLOAD, u32::MAX];
@@ -226,8 +226,8 @@ fn lengths(lab: &Lab, number: usize, tally: &mut Tally) {
         let crc = crc32c::crc32c_append(salted, &framed[..HEAD_BYTES - 4]);
         framed[HEAD_BYTES - 4..HEAD_BYTES].copy_from_slice(&crc.to_le_bytes());
     }
-    // A record of this length in full, which says nothing that any version of Lally has written:
-    // only a write is, of a key without a name or of a field that is cut off.
+    // Build a complete record of this length with a payload that no version of Lally has written. That works only
+    // for a write: its key is then empty, or a field is truncated.
     let is_write = framed[4] == 1;
     let payload_bytes = length as usize;
     if right_payload && is_write && payload_bytes <= 1 {
@@ -246,22 +246,22 @@ fn lengths(lab: &Lab, number: usize, tally: &mut Tally) {
     lab.rewrite(&damaged, expected, tally);
 }
 
-/// What must come of a log.
+/// The expected result of reading a damaged log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
-    /// So many records, and the rest is cut.
+    /// `good` records are read, and the rest is truncated.
     Torn { good: usize },
-    /// So many records, and then damage.
+    /// `good` records are read, then the log is rejected as corrupt.
     Refused { good: usize },
     /// The header is damaged.
     HeaderRefused,
 }
 
-/// A log that is as it was written.
+/// An intact log.
 struct Sample {
     _dir: TempDir,
     bytes: Vec<u8>,
-    /// Where each record begins, the first one after the file's header; at last, where they end.
+    /// The start offset of each record, followed by the end offset of the last record.
     bounds: Vec<usize>,
     records: Vec<LogRecord>,
 }
@@ -291,7 +291,7 @@ impl Sample {
         self.bounds[record]..self.bounds[record + 1]
     }
 
-    /// What follows for a log that has every byte in its place, or another one there.
+    /// The expected result for a log whose bytes were changed in place, not moved.
     fn verdict(&self, damaged: &[u8]) -> Verdict {
         let intact = |record: &usize| {
             damaged.get(self.place(*record)) == Some(&self.bytes[self.place(*record)])
@@ -308,7 +308,7 @@ impl Sample {
     }
 }
 
-/// Of every kind, and of many sizes; with zeros in the middle of some values.
+/// Builds record `n`. Kinds and sizes vary with `n`, and some values contain zero bytes.
 fn some_record(n: u64, room: usize) -> LogRecord {
     let key = Key::new(format!("key-{}", n % 23)).unwrap();
     let version =
@@ -316,7 +316,7 @@ fn some_record(n: u64, room: usize) -> LogRecord {
     match n % 12 {
         3 => LogRecord::ClockBound(version.timestamp),
         5 => LogRecord::Write(KeyedEntry::new(key, Entry::tombstone(version))),
-        7 => LogRecord::Horizon(version.timestamp),
+        7 => LogRecord::GcWatermark(version.timestamp),
         9 => LogRecord::Expunged { key, version },
         kind => {
             let length = [0, 20, 100, 400, 900, 2_500][usize::try_from(kind % 6).unwrap()];
@@ -330,7 +330,7 @@ fn some_record(n: u64, room: usize) -> LogRecord {
     }
 }
 
-/// Where a log is damaged, over and over.
+/// A scratch copy of the log that is damaged and restored repeatedly.
 struct Lab<'a> {
     sample: &'a Sample,
     dir: TempDir,
@@ -354,7 +354,7 @@ impl<'a> Lab<'a> {
         self.overwrite(at, &vec![with; length], tally, at.is_multiple_of(8));
     }
 
-    /// Other bytes in the place of those that are there.
+    /// Overwrites the bytes at `at`, checks the result, and restores them.
     fn overwrite(&self, at: usize, with: &[u8], tally: &mut Tally, checked: bool) {
         let mut damaged = self.sample.bytes.clone();
         damaged[at..at + with.len()].copy_from_slice(with);
@@ -375,7 +375,7 @@ impl<'a> Lab<'a> {
         self.file.set_len(self.sample.bytes.len() as u64).unwrap();
     }
 
-    /// Reads the file as it is now, and holds what comes of it against what must.
+    /// Reads the log file and asserts that the result is `expected`.
     fn hold(&self, expected: Verdict, length: usize, tally: &mut Tally, checked: bool) {
         let mut read = 0;
         let outcome = verify_log(&self.options, |record| {

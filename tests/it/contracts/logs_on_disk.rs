@@ -9,7 +9,7 @@ use lally::adapters::file_aof::{AofOptions, FileAof, FsyncPolicy};
 use lally::domain::{Entry, Key, KeyedEntry, NodeId, Timestamp, Value, Version};
 use lally::ports::{LogError, LogRecord, OpLog, SnapshotEntries, SnapshotSource};
 
-/// A snapshot is taken of these.
+/// A snapshot source with a fixed list of entries.
 pub struct Held(pub Option<Vec<KeyedEntry>>);
 
 #[async_trait]
@@ -25,12 +25,12 @@ impl SnapshotEntries for Held {
     }
 }
 
-/// Of a log in this directory that is synced when it must be.
+/// Options for a log in `dir` with the fsync policy `never`.
 pub fn options(dir: &Path) -> AofOptions {
     AofOptions { fsync: FsyncPolicy::Never, ..AofOptions::new(dir, "lally", NodeId::new(1)) }
 }
 
-/// The log in this directory, and what was in it.
+/// Opens the log in `dir`, and returns it with the records that it replayed.
 pub async fn open(dir: &Path) -> Result<(FileAof, Vec<LogRecord>), LogError> {
     let log = FileAof::open(options(dir))?;
     let visited = Arc::new(Mutex::new(Vec::new()));
@@ -40,17 +40,17 @@ pub async fn open(dir: &Path) -> Result<(FileAof, Vec<LogRecord>), LogError> {
     Ok((log, records))
 }
 
-/// A key of this number.
+/// The key numbered `name`.
 pub fn key(name: u64) -> Key {
     Key::new(format!("key {name}")).unwrap()
 }
 
-/// A write of this time to the key of this number.
+/// A write at `time` to the key numbered `name`.
 pub fn write(time: u64, name: u64) -> LogRecord {
     valued(time, name, &format!("value {time}"))
 }
 
-/// The same, of this value.
+/// A write of `value` at `time` to the key numbered `name`.
 pub fn valued(time: u64, name: u64, value: &str) -> LogRecord {
     let version = Version::new(Timestamp::from_nanos(time), NodeId::new(1));
     LogRecord::Write(KeyedEntry::new(key(name), Entry::live(version, Value::new(value))))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use lally::adapters::json_metadata::JsonMetadata;
 use lally::adapters::memory::MemoryMetadata;
-use lally::domain::{Member, NodeId, Phase};
+use lally::domain::{NodeId, NodeInfo, Phase};
 use lally::ports::{LayoutMetadata, MetadataStore, NodeMetadata};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -20,16 +20,16 @@ contract! {
         memory: #[tokio::test(flavor = "multi_thread")] => &Twin::default();
     }
     holds {
-        nothing_was_saved_yet,
-        metadata_comes_back_as_it_was_saved,
-        the_metadata_saved_last_comes_back,
-        metadata_survives_the_store_that_saved_it,
-        a_load_during_saves_returns_complete_metadata,
+        load_returns_none_before_first_save,
+        metadata_round_trips,
+        load_returns_last_saved_metadata,
+        metadata_survives_reopen,
+        load_during_saves_returns_complete_metadata,
     }
 }
 
 #[tokio::test]
-async fn a_draft_that_a_crash_left_behind_changes_nothing_and_is_in_nobodys_way() {
+async fn leftover_temp_file_is_ignored() {
     let file = File::new();
     for draft in ["", "{", "\0\0\0\0", r#"{"id": "0000000000000009"}"#] {
         fs::write(file.path().with_extension("new"), draft).unwrap();
@@ -43,10 +43,10 @@ async fn a_draft_that_a_crash_left_behind_changes_nothing_and_is_in_nobodys_way(
 }
 
 #[tokio::test]
-async fn a_save_that_fails_names_the_file_and_leaves_the_old_metadata() {
+async fn failed_save_names_file_and_keeps_old_metadata() {
     let file = File::new();
     file.open().save(&metadata(1)).await.unwrap();
-    // Where the draft is written there is something that is no file.
+    // Put a directory where the temporary file would be written.
     fs::remove_file(file.path().with_extension("new")).ok();
     fs::create_dir(file.path().with_extension("new")).unwrap();
     let failed = file.open().save(&metadata(2)).await.unwrap_err();
@@ -58,7 +58,7 @@ async fn a_save_that_fails_names_the_file_and_leaves_the_old_metadata() {
 }
 
 #[tokio::test]
-async fn truncated_metadata_is_refused() {
+async fn truncated_metadata_is_rejected() {
     let file = File::new();
     file.open().save(&metadata(3)).await.unwrap();
     let text = fs::read(file.path()).unwrap();
@@ -72,7 +72,7 @@ async fn truncated_metadata_is_refused() {
 
 #[tokio::test]
 #[ignore = "needs root; run by make test-system"]
-async fn metadata_can_be_saved_repeatedly_on_a_full_disk_and_may_grow_a_little() {
+async fn metadata_can_be_saved_and_grow_slightly_on_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(&dir.path().join("disk"), 256 << 10);
     let file = JsonMetadata::new(&dir.path().join("disk/node.json"));
@@ -80,8 +80,8 @@ async fn metadata_can_be_saved_repeatedly_on_a_full_disk_and_may_grow_a_little()
     disk.take_all();
     for number in 2..20 {
         // Now longer, now shorter than the one before.
-        let grown = (0..number % 5).flat_map(members).collect();
-        let next = NodeMetadata { members: grown, ..metadata(number) };
+        let grown = (0..number % 5).flat_map(nodes).collect();
+        let next = NodeMetadata { nodes: grown, ..metadata(number) };
         file.save(&next).await.unwrap();
         assert_eq!(
             JsonMetadata::new(&dir.path().join("disk/node.json")).load().await,
@@ -90,7 +90,7 @@ async fn metadata_can_be_saved_repeatedly_on_a_full_disk_and_may_grow_a_little()
     }
     // More than there is room for: refused, and what was saved before is there.
     let last = file.load().await;
-    let large = NodeMetadata { members: (0..100).flat_map(members).collect(), ..metadata(20) };
+    let large = NodeMetadata { nodes: (0..100).flat_map(nodes).collect(), ..metadata(20) };
     let refused = file.save(&large).await.unwrap_err();
     assert!(refused.reason.contains("the disk is full"), "{refused}");
     assert_eq!(file.load().await, last);
@@ -100,19 +100,19 @@ async fn metadata_can_be_saved_repeatedly_on_a_full_disk_and_may_grow_a_little()
     drop(disk);
 }
 
-async fn nothing_was_saved_yet(shelf: &dyn Shelf) {
+async fn load_returns_none_before_first_save(shelf: &dyn Shelf) {
     assert_eq!(shelf.open().load().await, Ok(None));
     assert_eq!(shelf.open().load().await, Ok(None));
 }
 
-async fn metadata_comes_back_as_it_was_saved(shelf: &dyn Shelf) {
+async fn metadata_round_trips(shelf: &dyn Shelf) {
     let books = [
-        NodeMetadata { members: Vec::new(), ..metadata(0) },
+        NodeMetadata { nodes: Vec::new(), ..metadata(0) },
         metadata(u64::MAX),
         NodeMetadata { cluster: "\"grün\"\n🦀".into(), ..metadata(1) },
         NodeMetadata { cluster: String::new(), phase: Phase::Joining, ..metadata(2) },
         NodeMetadata { phase: Phase::Left, ..metadata(3) },
-        NodeMetadata { members: (0..1_000).flat_map(members).collect(), ..metadata(4) },
+        NodeMetadata { nodes: (0..1_000).flat_map(nodes).collect(), ..metadata(4) },
     ];
     let shelved = shelf.open();
     for metadata in books {
@@ -122,18 +122,18 @@ async fn metadata_comes_back_as_it_was_saved(shelf: &dyn Shelf) {
     }
 }
 
-async fn the_metadata_saved_last_comes_back(shelf: &dyn Shelf) {
+async fn load_returns_last_saved_metadata(shelf: &dyn Shelf) {
     let shelved = shelf.open();
     for number in 0..50 {
         // Now longer, now shorter than the one before.
-        let members = (0..number % 7 * 3).flat_map(members).collect();
-        shelved.save(&NodeMetadata { members, ..metadata(number) }).await.unwrap();
+        let nodes = (0..number % 7 * 3).flat_map(nodes).collect();
+        shelved.save(&NodeMetadata { nodes, ..metadata(number) }).await.unwrap();
     }
     shelved.save(&metadata(7)).await.unwrap();
     assert_eq!(shelf.open().load().await, Ok(Some(metadata(7))));
 }
 
-async fn metadata_survives_the_store_that_saved_it(shelf: &dyn Shelf) {
+async fn metadata_survives_reopen(shelf: &dyn Shelf) {
     for generation in 1..=5 {
         let shelved = shelf.open();
         let before = (generation > 1).then(|| metadata(generation - 1));
@@ -143,7 +143,7 @@ async fn metadata_survives_the_store_that_saved_it(shelf: &dyn Shelf) {
     }
 }
 
-async fn a_load_during_saves_returns_complete_metadata(shelf: &dyn Shelf) {
+async fn load_during_saves_returns_complete_metadata(shelf: &dyn Shelf) {
     let shelved = shelf.open();
     shelved.save(&metadata(0)).await.unwrap();
     let mut saving = JoinSet::new();
@@ -167,7 +167,7 @@ async fn a_load_during_saves_returns_complete_metadata(shelf: &dyn Shelf) {
     assert!((77..=80).contains(&last.generation), "{last:?}");
 }
 
-/// Where metadata outlives whoever saved it.
+/// Storage for metadata that survives reopening the store.
 trait Shelf: Send + Sync {
     fn open(&self) -> Arc<dyn MetadataStore>;
 }
@@ -190,7 +190,7 @@ impl Shelf for File {
     }
 }
 
-/// Lives as long as the process: the shelf is the metadata.
+/// In-memory storage. Every `open` returns the same store.
 #[derive(Default)]
 struct Twin(Arc<MemoryMetadata>);
 
@@ -200,22 +200,22 @@ impl Shelf for Twin {
     }
 }
 
-/// Metadata whose every part follows from its generation.
+/// Metadata whose fields are all derived from `generation`.
 fn metadata(generation: u64) -> NodeMetadata {
     NodeMetadata {
         id: NodeId::new(u64::MAX - generation),
         generation,
         phase: Phase::Joined,
         cluster: format!("lally-{generation}"),
-        members: members(generation).into(),
+        nodes: nodes(generation).into(),
         term: 0,
         replacements: vec![NodeId::new(generation)],
         layout: LayoutMetadata::default(),
     }
 }
 
-fn members(number: u64) -> [Member; 3] {
-    [Phase::Joining, Phase::Joined, Phase::Left].map(|phase| Member {
+fn nodes(number: u64) -> [NodeInfo; 3] {
+    [Phase::Joining, Phase::Joined, Phase::Left].map(|phase| NodeInfo {
         id: NodeId::new(number),
         generation: number,
         phase,

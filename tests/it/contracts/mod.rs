@@ -1,10 +1,9 @@
-//! The contracts of the ports, held over every adapter: the production one and its in-memory twin.
+//! The contracts of the ports, tested against every adapter: the production one and its in-memory test double.
 //!
-//! Each suite is written from the documentation of its port, not from an adapter. A fact is a
-//! function over the port; `suite` turns every pair of a fact and an adapter into a test, so that
-//! a failure says both. What only one adapter can get wrong (bytes on disk, bytes on the wire)
-//! stands beside the suite, in `log_backups`, `log_damage`, `log_sweep`, `transport_wire`,
-//! `transport_slow`, `transport_ends` and `transport_names`.
+//! Each suite is written from the documentation of its port, not from an adapter. A fact is a test function
+//! that takes the port. `suite` generates one test per fact and adapter, so a failure names both. Tests that
+//! apply to only one adapter (bytes on disk, bytes on the wire) are in `log_backups`, `log_damage`, `log_sweep`,
+//! `transport_wire`, `transport_slow`, `transport_ends` and `transport_names`.
 
 mod clock;
 mod detector;

@@ -1,4 +1,4 @@
-//! Networks for the transport suites: real ones on loopback, and the twin within the process.
+//! Networks for the transport suites: gRPC on loopback, and an in-memory network.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, TcpListener};
@@ -18,25 +18,25 @@ use tokio_util::task::TaskTracker;
 
 use super::replica::{DEADLINE, FakeReplica};
 
-/// The cluster where nothing else is said: any text may be a name.
+/// The default cluster name. It is not ASCII, because any text is a valid name.
 pub const BLUE: &str = "bläu";
 
-/// A timeout that passes within a test.
+/// A timeout short enough to expire during a test.
 pub const SHORT: Duration = Duration::from_millis(300);
 
-/// A timeout that does not.
+/// A timeout too long to expire during a test.
 pub const LONG: Duration = Duration::from_secs(25);
 
-/// "At once", on a machine that is busy.
+/// The limit for something that should happen immediately, with slack for a busy machine.
 pub const AT_ONCE: Duration = Duration::from_secs(5);
 
-/// Nodes, and the way from one node to them.
+/// A test network: it serves nodes at addresses and creates transports that call them.
 #[async_trait]
 pub trait Network: Send + Sync {
-    /// Lets this node be reached; where.
+    /// Serves `replica` at a new address, and returns that address.
     fn serve(&self, replica: &Arc<FakeReplica>) -> String;
 
-    /// Lets this node be reached where one was before.
+    /// Serves `replica` at an address that was allocated earlier.
     fn serve_at(&self, addr: &str, replica: &Arc<FakeReplica>);
 
     /// Stops a node; nothing listens at its address then.
@@ -45,17 +45,17 @@ pub trait Network: Send + Sync {
     /// An address where nothing listens.
     fn closed(&self) -> String;
 
-    /// An address where somebody is, and never says a word.
+    /// An address that accepts connections but never replies.
     fn silent(&self) -> String;
 
-    /// The way to the others of a node of this cluster.
+    /// Creates a transport for a node of `cluster`.
     fn transport(&self, cluster: &str) -> Arc<dyn PeerTransport>;
 }
 
 /// gRPC on ports of this machine that the system picks.
 #[derive(Default)]
 pub struct Loopback {
-    /// Sockets that have a port and do not listen: it stays free for this test, and closed.
+    /// Sockets that are bound but not listening. They reserve their ports for this test and refuse connections.
     ports: Mutex<Vec<TcpSocket>>,
     servers: Mutex<HashMap<String, Server>>,
     silent: Mutex<Vec<TcpListener>>,
@@ -100,7 +100,7 @@ impl Network for Loopback {
         addr
     }
 
-    /// The system takes connections in for a listener that never looks at them.
+    /// The kernel completes connections to this listener, but nothing ever accepts them.
     fn silent(&self) -> String {
         let addr = self.closed();
         self.silent.lock().unwrap().push(TcpListener::bind(&addr).unwrap());
@@ -112,7 +112,7 @@ impl Network for Loopback {
     }
 }
 
-/// The twin: nodes of this process.
+/// The in-memory network, whose nodes all run in this process.
 #[derive(Default)]
 pub struct Switch {
     network: MemoryNetwork,
@@ -158,7 +158,7 @@ impl Network for Switch {
     }
 }
 
-/// Waits for a fact that takes the work of other tasks.
+/// Polls until `fact` is true. Panics after `DEADLINE`.
 pub async fn eventually(what: &str, mut fact: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !fact().await {

@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use lally::domain::layout::ShardId;
 use lally::domain::{
-    Answered, Beat, Content, Home, NodeId, Position, QuorumSpec, Reason, RoleMessage, Timestamp,
+    Answered, Beat, Content, NodeId, Position, Primary, QuorumSpec, Reason, RoleMessage, Timestamp,
     TraceContext, Value,
 };
 use lally::ports::{
-    Ack, Answer, Call, ClientError, Command, CommandResult, Commit, Exception, ExpiryCondition,
-    HookReport, Lane, LineMessage, Lookups, Message, Packet, Peer, Refusal, Relay, Request,
-    Response, Verdict, WaitTimes, WriteCondition, WriteReply,
+    Ack, Answer, Channel, ClientError, Command, CommandResult, Commit, Exception, ExpiryCondition,
+    ForwardedCommand, HookReport, LineMessage, Lookups, Message, Packet, Peer, Refusal, Relay,
+    Request, Response, Verdict, WaitTimes, WriteCondition, WriteReply,
 };
 
 use super::networks::{BLUE, Loopback, Network, Switch, eventually, key, keyed};
@@ -23,10 +23,10 @@ const ME: NodeId = NodeId::new(1);
 const fn packet(message: Message) -> Packet {
     Packet {
         from: ME,
-        life: 77,
+        incarnation: 77,
         shard: ShardId::EVERYONE,
         layout: 0,
-        lane: Lane::Writes,
+        channel: Channel::Writes,
         relay: Relay::None,
         message,
     }
@@ -43,14 +43,14 @@ fn requests() -> Vec<Request> {
             Content::Live(Value::new("v").expiring(at(7))),
             Some(WriteCondition::Absent),
         ),
-        Command::Program("commands".into(), Arc::default()),
+        Command::CommandBatch("commands".into(), Arc::default()),
         Command::Wait,
     ];
     let expiries = [Exists, NoExpiry, HasExpiry, Later, Sooner]
         .map(|it| Command::Expire(key("k"), Some(Duration::from_millis(8)), it));
     let quorums = [QuorumSpec::Majority, QuorumSpec::All, QuorumSpec::Count(2.try_into().unwrap())];
     let call = |(command, quorum)| {
-        Request::Run(Call {
+        Request::Run(ForwardedCommand {
             term: 3,
             command,
             quorum,
@@ -90,7 +90,7 @@ fn responses() -> Vec<Response> {
         ClientError::MemoryFull { max_memory: 5 },
         ClientError::DiskFull,
         ClientError::DurabilityLag,
-        ClientError::NoHomeNode,
+        ClientError::NoPrimary,
         ClientError::NotReady("why".into()),
     ]);
     let others = [
@@ -102,8 +102,8 @@ fn responses() -> Vec<Response> {
         }),
         Response::Done(CommandResult::vetoed("hook", "reason".into())),
         Response::Declined,
-        Response::Confirmed(vec![(ME, Position { life: 4, number: 5 })]),
-        Response::Told(vec!["answer".into()]),
+        Response::Confirmed(vec![(ME, Position { incarnation: 4, number: 5 })]),
+        Response::Payloads(vec!["answer".into()]),
     ];
     errors.map(Response::Failed).chain(others).collect()
 }
@@ -112,10 +112,10 @@ fn trace() -> Option<TraceContext> {
     TraceContext::parse("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
 }
 
-/// One of each kind.
+/// One packet of each kind.
 pub fn every_packet() -> Vec<Packet> {
-    let (limit, home, write) =
-        (Timestamp::from_nanos(9), Home { node: ME, term: 3 }, keyed("k", 2, Some("v")));
+    let (limit, primary, write) =
+        (Timestamp::from_nanos(9), Primary { node: ME, term: 3 }, keyed("k", 2, Some("v")));
     let roles = [
         RoleMessage::Beat(Beat {
             term: 3,
@@ -136,10 +136,10 @@ pub fn every_packet() -> Vec<Packet> {
         RoleMessage::Answer(Answered { is_in_sync: true, is_relayed: true, ..Answered::default() }),
         RoleMessage::Takeover(4),
         RoleMessage::Agreed { term: 4, limit },
-        RoleMessage::Refused { term: 4, known: 3, relay_to: Some(home) },
+        RoleMessage::Refused { term: 4, known: 3, relay_to: Some(primary) },
         RoleMessage::Later(5),
-        RoleMessage::Rival(home, 2),
-        RoleMessage::Resigned { term: 3, heir: Some(ME), reason: Reason::Disk },
+        RoleMessage::Rival(primary, 2),
+        RoleMessage::Resigned { term: 3, successor: Some(ME), reason: Reason::Disk },
     ];
     let replies = [
         None,
@@ -151,7 +151,7 @@ pub fn every_packet() -> Vec<Packet> {
         .enumerate()
         .map(|(index, reply)| Exception { commit: 2, index, reply })
         .collect();
-    let last = Position { life: 4, number: 5 };
+    let last = Position { incarnation: 4, number: 5 };
     let (entries, traces) = (vec![write, keyed("gone", 3, None)], vec![(1, trace().unwrap())]);
     let others = [
         Message::MoreTime(Duration::from_millis(3)),
@@ -224,11 +224,12 @@ async fn packets_arrive_over_grpc() {
 }
 
 #[tokio::test]
-async fn the_last_packets_arrive_when_a_transport_closes_and_the_peer_notices_the_end() {
+async fn close_flushes_packets_and_peer_sees_stream_end() {
     let (network, replica) = (Loopback::default(), FakeReplica::new(2, BLUE));
     let (peers, transport) =
         ([Peer { id: replica.me.id, addr: network.serve(&replica) }], network.transport(BLUE));
-    let beat = Packet { lane: Lane::Control, ..packet(Message::Role(RoleMessage::Takeover(1))) };
+    let beat =
+        Packet { channel: Channel::Control, ..packet(Message::Role(RoleMessage::Takeover(1))) };
     transport.send(&peers, &beat);
     eventually("it arrives", async || replica.seen().received.len() == 1).await;
     transport.send(&peers, &beat);

@@ -19,19 +19,19 @@ contract! {
         memory: #[tokio::test(flavor = "multi_thread")] => &Twin::default();
     }
     holds {
-        what_is_kept_is_there_whole_whatever_it_holds,
-        what_was_kept_before_stays_in_this_life_and_the_next,
-        nothing_kept_is_nothing_there,
-        whoever_keeps_at_the_same_time_loses_nothing_and_tears_nothing,
-        a_place_is_named,
+        entries_with_any_content_round_trip,
+        entries_accumulate_across_calls_and_restarts,
+        empty_batch_stores_nothing,
+        concurrent_writes_lose_and_corrupt_nothing,
+        keep_returns_storage_location,
     }
 }
 
 const NOW: Timestamp = Timestamp::from_nanos(1_700_000_000_123_456_789);
 
-/// Somebody may have taken the directory for something else, or taken its rights away.
+/// The directory's path may be taken by something else, or its permissions may have been changed.
 #[tokio::test]
-async fn what_cannot_be_kept_is_an_error_and_what_comes_after_it_mended_is_kept() {
+async fn unusable_directory_is_error_and_works_once_fixed() {
     let files = Files::new();
     fs::write(files.dir(), "not a directory").unwrap();
     let quarantine = files.open();
@@ -44,7 +44,7 @@ async fn what_cannot_be_kept_is_an_error_and_what_comes_after_it_mended_is_kept(
 }
 
 #[tokio::test]
-async fn only_its_owner_may_look_into_it() {
+async fn files_are_accessible_only_to_owner() {
     use std::os::unix::fs::PermissionsExt;
     let files = Files::new();
     files.open().keep(&[ghost(1)], NOW, "why").await.unwrap();
@@ -55,7 +55,7 @@ async fn only_its_owner_may_look_into_it() {
     }
 }
 
-async fn what_is_kept_is_there_whole_whatever_it_holds(place: &dyn Place) {
+async fn entries_with_any_content_round_trip(place: &dyn Place) {
     let odd = ["", "\"quoted\"\n", "\0", "grün 🦀", "{\"key\":1}", "\u{2028}"];
     let mut ghosts: Vec<_> = (0..).zip(odd).map(|(i, text)| holding(i, text)).collect();
     ghosts.push(holding(u64::MAX, &"v".repeat(1 << 20)));
@@ -67,14 +67,14 @@ async fn what_is_kept_is_there_whole_whatever_it_holds(place: &dyn Place) {
     assert!(place.kept() == ghosts);
 }
 
-async fn what_was_kept_before_stays_in_this_life_and_the_next(place: &dyn Place) {
+async fn entries_accumulate_across_calls_and_restarts(place: &dyn Place) {
     let mut all = Vec::new();
-    // Two lives within a second.
-    for life in 0..3 {
+    // Several restarts within the same second.
+    for run in 0..3 {
         let quarantine = place.open();
         for time in 0..3 {
-            // The same one twice is kept twice: nobody looks.
-            let ghosts = [ghost(life), ghost(life * 10 + time)];
+            // Duplicates are stored twice: the quarantine does not check for them.
+            let ghosts = [ghost(run), ghost(run * 10 + time)];
             quarantine.keep(&ghosts, NOW, "why").await.unwrap();
             all.extend(ghosts);
             assert_eq!(sorted(place.kept()), sorted(all.clone()));
@@ -82,14 +82,14 @@ async fn what_was_kept_before_stays_in_this_life_and_the_next(place: &dyn Place)
     }
 }
 
-async fn nothing_kept_is_nothing_there(place: &dyn Place) {
+async fn empty_batch_stores_nothing(place: &dyn Place) {
     let quarantine = place.open();
     assert_eq!(place.kept(), []);
     quarantine.keep(&[], NOW, "why").await.unwrap();
     assert_eq!(place.kept(), []);
 }
 
-async fn whoever_keeps_at_the_same_time_loses_nothing_and_tears_nothing(place: &dyn Place) {
+async fn concurrent_writes_lose_and_corrupt_nothing(place: &dyn Place) {
     let (quarantine, mut keeping) = (place.open(), JoinSet::new());
     let text = "v".repeat(100_000);
     for writer in 0..8 {
@@ -107,19 +107,19 @@ async fn whoever_keeps_at_the_same_time_loses_nothing_and_tears_nothing(place: &
     assert!(sorted(place.kept()) == sorted(expected));
 }
 
-async fn a_place_is_named(place: &dyn Place) {
+async fn keep_returns_storage_location(place: &dyn Place) {
     let quarantine = place.open();
     for i in 0..2 {
         assert!(!quarantine.keep(&[ghost(i)], NOW, "why").await.unwrap().is_empty());
     }
 }
 
-/// Where a quarantine outlives whoever put something into it.
+/// Storage for a quarantine that survives restarts.
 trait Place: Send + Sync {
-    /// The quarantine of the next life.
+    /// Opens the quarantine, as after a restart.
     fn open(&self) -> Arc<dyn Quarantine>;
 
-    /// What a person finds there, oldest first within a life.
+    /// The stored entries as an operator would read them, oldest first within each run.
     fn kept(&self) -> Vec<KeyedEntry>;
 }
 
@@ -150,7 +150,7 @@ impl Place for Files {
     }
 }
 
-/// A line, as whoever wants an entry back reads it.
+/// Parses one line of a quarantine file, as a recovery script would.
 fn read_line(line: &str) -> KeyedEntry {
     let line: serde_json::Value = serde_json::from_str(line).unwrap();
     let text = |field: &str| line[field].as_str().unwrap();
@@ -162,7 +162,7 @@ fn read_line(line: &str) -> KeyedEntry {
     KeyedEntry::new(Key::new(text("key")).unwrap(), entry)
 }
 
-/// Lives as long as the process: the place is the quarantine.
+/// In-memory storage. Every `open` returns the same quarantine.
 #[derive(Default)]
 struct Twin(Arc<MemoryQuarantine>);
 

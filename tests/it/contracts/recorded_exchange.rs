@@ -25,16 +25,16 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::networks::{BLUE, Loopback, Network, eventually, key, keyed, next};
 use super::packets::every_packet;
-use super::replica::{DEADLINE, FakeReplica, member, statement};
+use super::replica::{DEADLINE, FakeReplica, node_info, statement};
 use crate::golden::{every_kind, golden};
 
-/// Of a longer line, the recording has the beginning and a hash.
+/// Longer lines are recorded as their first `LINE_CHARS` characters and a hash.
 const LINE_CHARS: usize = 600;
 
 type Recording = Arc<Mutex<String>>;
 
 #[tokio::test]
-async fn nodes_say_to_each_other_what_was_recorded() {
+async fn peer_messages_match_golden_recording() {
     let dir = golden().join("protocol-1");
     let schema = protox::compile(["peer.proto"], [&dir]).unwrap();
     let schema = DescriptorPool::from_file_descriptor_set(schema).unwrap();
@@ -69,7 +69,7 @@ async fn nodes_say_to_each_other_what_was_recorded() {
 }
 
 async fn meet(transport: &dyn PeerTransport, peer: &Peer, replica: &FakeReplica) {
-    let announcement = statement(BLUE, member(1, Phase::Joining));
+    let announcement = statement(BLUE, node_info(1, Phase::Joining));
     transport.announce(&peer.addr, announcement, DEADLINE).await.unwrap();
     transport.gossip(&peer.addr, b"packet".to_vec());
     eventually("the packet arrives", async || !replica.seen().packets.is_empty()).await;
@@ -110,8 +110,11 @@ async fn repair(transport: &dyn PeerTransport, peer: &Peer) {
     while next(&mut *entries).await.transpose().unwrap().is_some() {}
     let in_fragments = keyed("large", 4, Some(&"v".repeat(1 << 20)));
     transport.push(peer, vec![in_fragments], DEADLINE).await.unwrap();
-    let (horizon, age) = (Timestamp::from_nanos(5), Duration::from_nanos(6));
-    transport.fence(peer, Certification { horizon, generation: 2, age }, DEADLINE).await.unwrap();
+    let (gc_watermark, age) = (Timestamp::from_nanos(5), Duration::from_nanos(6));
+    transport
+        .fence(peer, Certification { gc_watermark, generation: 2, age }, DEADLINE)
+        .await
+        .unwrap();
 }
 
 /// Passes calls on to a server and records them. Never returns.

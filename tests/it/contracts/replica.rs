@@ -1,7 +1,7 @@
-//! `FakeReplica`: the node at the other end of a transport, which notes down what it is asked.
+//! `FakeReplica`: a fake peer at the other end of a transport, which records the requests it receives.
 //!
-//! It answers from a store of its own. What waits in a real node (applying, an announcement, the
-//! beginning of a pull) waits here for a gate that the test shuts and opens.
+//! It replies from its own store. Calls that can block in a real node (applying writes, an announcement, the
+//! start of a pull) block here on a gate that the test closes and opens.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -13,8 +13,8 @@ use lally::app::Keyspace;
 use lally::domain::Merged;
 use lally::domain::layout::LayoutId;
 use lally::domain::{
-    Bucket, BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, Member,
-    NodeId, Phase, ReadTarget, Summary, Timestamp, TraceContext,
+    Bucket, BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, NodeId,
+    NodeInfo, Phase, ReadTarget, Summary, Timestamp, TraceContext,
 };
 use lally::ports::{
     Announcement, ApplyContext, ApplyError, Caller, Certification, EntryChunk, EntryStream,
@@ -23,12 +23,12 @@ use lally::ports::{
 };
 use tokio::sync::watch;
 
-/// What a test waits for comes long before this, or never.
+/// The timeout for anything that a test waits for. Far longer than a passing test needs.
 pub const DEADLINE: Duration = Duration::from_secs(30);
 
 pub const HOLDINGS: Holdings = Holdings { keys: 7, memory_bytes: 700 };
 
-/// What its clock says.
+/// The clock reading that every `FakeReplica` reports.
 pub const CLOCKS: ClockReading = ClockReading {
     node: Timestamp::from_nanos(1_700_000_000_123_456_789),
     system: Timestamp::from_nanos(1_600_000_000_123_456_789),
@@ -37,32 +37,32 @@ pub const CLOCKS: ClockReading = ClockReading {
 
 pub type Packets = Box<dyn Fn(&[u8]) + Send + Sync>;
 
-/// A node that does nothing by itself.
+/// A passive node that only replies to requests.
 pub struct FakeReplica {
-    pub me: Member,
+    pub me: NodeInfo,
     pub cluster: String,
     pub store: Keyspace,
     pub seen: Mutex<Seen>,
-    /// Whether it gets on with what it was asked.
+    /// Whether the gate is open. While it is closed, calls block at it.
     open: watch::Sender<bool>,
-    /// Calls that have come as far as the gate.
+    /// The number of calls that have reached the gate.
     begun: watch::Sender<usize>,
-    /// If set, writes are not carried out, and why.
+    /// If set, writes are rejected with this error.
     pub rejects: Mutex<Option<ApplyError>>,
-    /// Whether its copies count for nothing.
+    /// If true, reads fail with `NotJoined`.
     pub not_joined: AtomicBool,
-    /// If set, announcements are refused, and why.
+    /// If set, announcements are rejected with this error.
     pub refuses: Mutex<Option<HandshakeError>>,
-    /// If not empty, what a pull streams in the place of the store.
+    /// If not empty, the next pull returns these chunks instead of the store's entries.
     pub stream: Mutex<Vec<Result<EntryChunk, PeerError>>>,
-    /// Who hears packets beside the notes.
+    /// An optional handler that also receives each gossip packet.
     pub hears: OnceLock<Packets>,
 }
 
-/// What a replica was asked.
+/// The requests that a `FakeReplica` has received.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Seen {
-    /// Writes that were carried out.
+    /// The writes that were applied.
     pub applied: Vec<(KeyedEntry, Origin)>,
     pub reads: Vec<ReadTarget>,
     pub received: Vec<Packet>,
@@ -74,14 +74,14 @@ pub struct Seen {
     pub fetched: Vec<Vec<Key>>,
     pub fenced: Vec<Certification>,
     pub packets: Vec<Vec<u8>>,
-    /// Of reads and writes.
+    /// The trace contexts that arrived with reads and writes.
     pub traces: Vec<TraceContext>,
 }
 
 impl FakeReplica {
     pub fn new(id: u64, cluster: &str) -> Arc<Self> {
         Arc::new(Self {
-            me: member(id, Phase::Joined),
+            me: node_info(id, Phase::Joined),
             cluster: cluster.to_owned(),
             store: Keyspace::new(Arc::new(DashStore::new())),
             seen: Mutex::default(),
@@ -95,24 +95,24 @@ impl FakeReplica {
         })
     }
 
-    /// From now on nothing that waits gets on.
+    /// Closes the gate, so that calls block at it.
     pub fn hang(&self) {
         self.open.send_replace(false);
     }
 
-    /// What waits gets on.
+    /// Opens the gate, so that blocked calls continue.
     pub fn go_on(&self) {
         self.open.send_replace(true);
     }
 
-    /// Waits until this many calls have come as far as the gate, all in all.
+    /// Waits until `count` calls in total have reached the gate.
     pub async fn begun(&self, count: usize) {
         let waiting =
             async { self.begun.subscribe().wait_for(|begun| *begun >= count).await.map(drop) };
         tokio::time::timeout(DEADLINE, waiting).await.expect("it never began").unwrap();
     }
 
-    /// How many have, so far.
+    /// The number of calls that have reached the gate so far.
     pub fn waited_for(&self) -> usize {
         *self.begun.borrow()
     }
@@ -121,7 +121,7 @@ impl FakeReplica {
         self.seen.lock().unwrap().clone()
     }
 
-    /// What it was asked to apply, and how.
+    /// The writes that were applied, each with its origin.
     pub fn applied(&self) -> Vec<(KeyedEntry, Origin)> {
         self.seen.lock().unwrap().applied.clone()
     }
@@ -257,18 +257,18 @@ impl ReplicaApi for FakeReplica {
     }
 }
 
-/// What a member states who knows one of each phase.
-pub fn statement(cluster: &str, sender: Member) -> Announcement {
+/// An announcement from `sender` that lists one peer in each phase.
+pub fn statement(cluster: &str, sender: NodeInfo) -> Announcement {
     Announcement {
         cluster: cluster.to_owned(),
         protocol: ProtocolRange::OURS,
         sender,
-        members: [Phase::Joining, Phase::Joined, Phase::Left]
+        nodes: [Phase::Joining, Phase::Joined, Phase::Left]
             .into_iter()
             .zip([70, 71, u64::MAX])
-            .map(|(phase, id)| member(id, phase))
+            .map(|(phase, id)| node_info(id, phase))
             .collect(),
-        horizon: Timestamp::from_nanos(1_234_567_890_123_456_789),
+        gc_watermark: Timestamp::from_nanos(1_234_567_890_123_456_789),
         version: "0.1.0-test".to_owned(),
         called: "node-1:1".to_owned(),
         is_complete: true,
@@ -277,8 +277,8 @@ pub fn statement(cluster: &str, sender: Member) -> Announcement {
     }
 }
 
-pub fn member(id: u64, phase: Phase) -> Member {
-    Member {
+pub fn node_info(id: u64, phase: Phase) -> NodeInfo {
+    NodeInfo {
         id: NodeId::new(id),
         generation: id % 1_000,
         phase,
@@ -287,7 +287,7 @@ pub fn member(id: u64, phase: Phase) -> Member {
     }
 }
 
-/// The entries of some keys, by bucket, 256 KiB or a hundred at a time.
+/// Splits the entries of `keys` into chunks of about 256 KiB or 100 entries, and marks completed buckets.
 fn chunks_of(store: &Keyspace, keys: Vec<Key>) -> Vec<Result<EntryChunk, PeerError>> {
     let mut chunks = Vec::new();
     let (mut chunk, mut bytes) = (EntryChunk { entries: Vec::new(), complete_through: None }, 0);

@@ -10,8 +10,8 @@ use std::thread;
 
 use lally::adapters::dash_store::DashStore;
 use lally::app::Keyspace;
-use lally::domain::data::sorted_set::SortedSet;
-use lally::domain::data::work;
+use lally::domain::types::sorted_set::SortedSet;
+use lally::domain::work;
 use lally::domain::{
     BUCKETS, Bucket, BucketSet, Cursor, Digest, Entry, Fingerprint, InternalKey, Key, KeyChange,
     KeyHash, KeyState, KeyType, KeyedEntry, Merged, NodeId, Part, Partition, ReadTarget, Score,
@@ -27,12 +27,12 @@ pub fn keyspace() -> Keyspace {
 }
 
 #[test]
-fn the_store_of_the_binary_keeps_the_contract() {
+fn dash_store_satisfies_contract() {
     store_contract::check(DashStore::new);
 }
 
 #[test]
-fn the_order_of_merges_leaves_no_trace_in_small_and_large_records() {
+fn merge_order_does_not_affect_small_or_large_records() {
     for (seed, count, keys, members) in
         [(0, 600, 60, 4), (1, 300, 3, 30), (2, 1_500, 1, 400), (3, 1_500, 2, 400)]
     {
@@ -55,7 +55,7 @@ fn the_order_of_merges_leaves_no_trace_in_small_and_large_records() {
 }
 
 #[test]
-fn digests_and_counts_stay_right_while_threads_merge_drop_and_recount() {
+fn digests_and_counts_stay_correct_under_concurrent_changes() {
     let (store, ended) = (keyspace(), AtomicBool::new(false));
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -89,7 +89,7 @@ fn digests_and_counts_stay_right_while_threads_merge_drop_and_recount() {
 }
 
 #[test]
-fn a_damaged_digest_is_repaired_in_its_partition_alone() {
+fn recount_repairs_digests_of_given_partitions_only() {
     let (store, writes) = (keyspace(), random_writes(6, 1_000, 300, 4));
     for write in &writes {
         store.merge(write);
@@ -102,7 +102,7 @@ fn a_damaged_digest_is_repaired_in_its_partition_alone() {
 }
 
 #[test]
-fn a_flush_mark_covers_what_is_older_before_the_sweep_and_in_quorum_reads() {
+fn database_tombstone_hides_older_keys_before_and_after_sweep() {
     let write =
         |name, time| KeyedEntry::new(key(name), Entry::live(version(time), Value::new("v")));
     let mark = KeyedEntry::new(InternalKey::Flush(0).key(), Entry::tombstone(version(5)));
@@ -125,17 +125,16 @@ fn a_flush_mark_covers_what_is_older_before_the_sweep_and_in_quorum_reads() {
 }
 
 #[test]
-fn an_expired_key_is_freed_without_a_trace_in_the_digest_and_lost_if_it_lives() {
+fn freeing_expired_key_keeps_digest_and_revival_marks_value_lost() {
     let (whole, value) = (key("k"), Value::new("v".repeat(100)));
-    let lifetime = |time, until| {
-        KeyedEntry::new(whole.clone(), Entry::lifetime(version(time), Some(at(until))))
-    };
+    let expiry =
+        |time, until| KeyedEntry::new(whole.clone(), Entry::expiry(version(time), Some(at(until))));
     let own = |value| KeyedEntry::new(whole.clone(), Entry::live(version(1), value));
     let members = (0..1_200)
         .map(|name| KeyedEntry::new(member(&whole, name), Entry::live(version(1), value.clone())));
-    let members = members.chain([lifetime(2, 5)]).collect();
+    let members = members.chain([expiry(2, 5)]).collect();
     for writes in
-        [vec![own(value.expiring(at(5)))], vec![own(value.clone()), lifetime(2, 5)], members]
+        [vec![own(value.expiring(at(5)))], vec![own(value.clone()), expiry(2, 5)], members]
     {
         let store = keyspace();
         let merge_all = || writes.iter().for_each(|write| _ = store.merge(write));
@@ -162,17 +161,17 @@ fn an_expired_key_is_freed_without_a_trace_in_the_digest_and_lost_if_it_lives() 
         assert_holds(&store, &Model::of(&writes));
         // An extension arrives after the values were freed.
         free(at(5));
-        store.merge(&lifetime(4, 9));
+        store.merge(&expiry(4, 9));
         assert!(store.get(&writes[0].key).unwrap().value().unwrap().is_lost());
         merge_all();
-        assert_holds(&store, &Model::of(&[writes.clone(), vec![lifetime(4, 9)]].concat()));
+        assert_holds(&store, &Model::of(&[writes.clone(), vec![expiry(4, 9)]].concat()));
         store.forget(at(u64::MAX));
         assert_holds(&store, &Model::default());
     }
 }
 
 #[test]
-fn a_freed_member_is_lost_if_an_older_removal_replaces_its_expiry() {
+fn freed_member_is_lost_if_older_delete_replaces_its_expiry() {
     let (store, member) = (keyspace(), member(&key("k"), 0));
     store.merge(&KeyedEntry::new(
         key("k"),
@@ -185,11 +184,11 @@ fn a_freed_member_is_lost_if_an_older_removal_replaces_its_expiry() {
 }
 
 #[test]
-fn removing_a_large_key_or_beginning_its_next_life_looks_at_few_members() {
+fn deleting_or_recreating_large_key_visits_few_members() {
     let (whole, one) = (key("k"), Value::score(Score::new(1.0).unwrap()));
     let add =
         |name, time| KeyedEntry::new(member(&whole, name), Entry::live(version(time), one.clone()));
-    let ways = [Entry::tombstone(version(9_000)), Entry::lifetime(version(8_000), Some(at(9_000)))];
+    let ways = [Entry::tombstone(version(9_000)), Entry::expiry(version(8_000), Some(at(9_000)))];
     for ending in ways {
         let store = keyspace();
         (0..5_000).for_each(|name| _ = store.merge(&add(name, name + 1)));
@@ -205,7 +204,7 @@ fn removing_a_large_key_or_beginning_its_next_life_looks_at_few_members() {
 }
 
 #[test]
-fn a_scan_returns_every_member_that_stays_whichever_replica_answers() {
+fn scan_across_replicas_returns_every_surviving_member() {
     let (whole, replicas) = (key("k"), [keyspace(), keyspace()]);
     let write = |name, time, value: Option<Value>| {
         let entry = value
@@ -240,7 +239,7 @@ fn a_scan_returns_every_member_that_stays_whichever_replica_answers() {
 }
 
 #[test]
-fn a_listing_returns_every_key_that_stays_exactly_once_with_or_without_a_tag() {
+fn listing_returns_each_live_key_once_with_or_without_hash_tag() {
     for tag in ["", "{tag}"] {
         let store = keyspace();
         let put = |name: String, entry| {
@@ -270,7 +269,7 @@ fn a_listing_returns_every_key_that_stays_exactly_once_with_or_without_a_tag() {
 }
 
 #[test]
-fn a_listing_passes_over_partitions_with_only_removed_keys_or_those_of_other_databases() {
+fn listing_skips_partitions_without_live_keys_of_its_database() {
     let store = keyspace();
     let put = |name: String, entry| store.merge(&KeyedEntry::new(key(&name), entry));
     let live = Entry::live(version(1), Value::new("v"));
@@ -284,7 +283,7 @@ fn a_listing_passes_over_partitions_with_only_removed_keys_or_those_of_other_dat
 }
 
 #[test]
-fn readers_see_many_entries_that_are_merged_together_all_or_not_at_all() {
+fn merge_together_is_atomic_for_readers() {
     let (store, whole, ended) = (keyspace(), key("k"), AtomicBool::new(false));
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -303,7 +302,7 @@ fn readers_see_many_entries_that_are_merged_together_all_or_not_at_all() {
     assert_eq!((store.stats().parts, store.recount(Partition::all())), (5_000, 0));
 }
 
-/// What must be held, by key.
+/// The expected state of each key.
 #[derive(Default)]
 struct Model(BTreeMap<Key, KeyState>);
 
@@ -326,7 +325,7 @@ impl Model {
                 match (key.is_part(), is_own) {
                     (true, _) => _ = state.parts.insert(key.clone(), entry),
                     (false, true) => state.own = Some(entry),
-                    (false, false) => state.lifetime = Some(entry),
+                    (false, false) => state.expiry = Some(entry),
                 }
             }
         }
@@ -334,7 +333,7 @@ impl Model {
     }
 }
 
-/// Compares everything that can be asked of a keyspace.
+/// Asserts that every query on `store` agrees with `model`.
 fn assert_holds(store: &Keyspace, model: &Model) {
     let (mut buckets, mut stats, mut keys) =
         (vec![0; BUCKETS], StoreStats::default(), BTreeSet::new());
@@ -374,7 +373,7 @@ fn assert_holds(store: &Keyspace, model: &Model) {
     }
 }
 
-/// Readers of the record find what readers of all its entries do, before and after it expires.
+/// Asserts that reads from the stored record match reads from `state`, before and after it expires.
 fn assert_reads(store: &Keyspace, whole: &Key, state: &KeyState) {
     let record = store.record(whole).unwrap();
     for now in [0, 300, 600, 2_000].map(at) {
@@ -384,7 +383,7 @@ fn assert_reads(store: &Keyspace, whole: &Key, state: &KeyState) {
             value.as_ref().map(|found| found.value.as_bytes())
         );
         let of_members = members.first().map(|(_, found)| KeyType::of_member(&found.value));
-        let key_type = value.as_ref().map(|_| KeyType::Value).or(of_members);
+        let key_type = value.as_ref().map(|_| KeyType::String).or(of_members);
         assert_eq!((record.found(None, now), record.key_type(now)), (value, key_type));
         // A listing relies on this.
         assert!(now < at(2_000) || key_type.is_none() || record.stats().keys == 1);
@@ -400,7 +399,7 @@ fn assert_reads(store: &Keyspace, whole: &Key, state: &KeyState) {
             after.clone_from(&paged.last().unwrap().through);
         }
         assert_eq!(paged.iter().flat_map(|page| page.members(now)).collect::<Vec<_>>(), members);
-        if key_type == Some(KeyType::Value) {
+        if key_type == Some(KeyType::String) {
             continue;
         }
         let held = record.collection(key_type.unwrap_or(KeyType::Set), now).unwrap();
@@ -437,8 +436,8 @@ fn random_writes(seed: u64, count: usize, keys: u32, members: u64) -> Vec<KeyedE
             1 if members < 100 => (whole, Some(text.expiring(until)), time),
             2 if members < 100 => (whole, Some(text), time),
             3 if members < 100 => (whole.with_share(share), Some(Value::sum(2)), time),
-            4 => (whole, Some(Value::later_lifetime(Some(after), Some(until))), time),
-            5 => (whole, Some(Value::lifetime(None)), time / 2),
+            4 => (whole, Some(Value::later_expiry(Some(after), Some(until))), time),
+            5 => (whole, Some(Value::expiry(None)), time / 2),
             6..10 => (member.with_share(share), Some(Value::sum(-1)), time),
             10..15 => (member, None, time),
             15..18 => (member, Some(text), time),

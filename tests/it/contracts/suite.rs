@@ -1,9 +1,9 @@
-//! What turns the facts of a suite into tests, one per fact and adapter.
+//! The `contract!` macro, which generates one test per adapter for each fact (test function) of a suite.
 //!
-//! A fact that is not listed is dead code, which the compiler says; so the list cannot fall behind.
+//! The compiler reports an unlisted fact as dead code, so the list cannot go out of date.
 
 /// Writes a module per adapter with a test per fact: `store::dash::a_fact`. The expression after
-/// `=>` is what each fact is called with. Facts are `async` where the macro is told so.
+/// `=>` is what each fact is called with. Facts are `async` if the macro call says so.
 macro_rules! contract {
     (over { $($adapter:ident: #[$test:meta] => $subject:expr;)+ } holds $facts:tt) => {
         $(mod $adapter {

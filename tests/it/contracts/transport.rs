@@ -1,8 +1,7 @@
 //! The contract of the `PeerTransport` port, over gRPC on loopback and its in-memory twin.
 //!
-//! At the other end is a `FakeReplica`. Time over the twin is paused: what waits for a timeout
-//! there costs nothing. Over gRPC it is real, so timeouts that must pass are short, and those that
-//! must not are long.
+//! The peer is a `FakeReplica`. On the in-memory network time is paused, so timeouts cost nothing. Over gRPC time
+//! is real, so timeouts that must expire are short, and those that must not are long.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use lally::domain::{
     ReadTarget, Summary, Timestamp, TraceContext, Value,
 };
 use lally::ports::{
-    ApplyError, Certification, EntryChunk, HandshakeError, LogError, MAX_FETCHED, NotJoined,
+    ApplyError, Certification, EntryChunk, HandshakeError, LogError, MAX_FETCHED_KEYS, NotJoined,
     Origin, Peer, PeerCall, PeerError, PeerTransport, ProtocolRange, WriteReply,
 };
 use tokio::time::Instant;
@@ -23,10 +22,10 @@ use tokio::time::Instant;
 use super::networks::{
     AT_ONCE, BLUE, LONG, Loopback, Network, SHORT, Switch, eventually, key, keyed, next,
 };
-use super::replica::{CLOCKS, FakeReplica, HOLDINGS, Seen, member, statement};
+use super::replica::{CLOCKS, FakeReplica, HOLDINGS, Seen, node_info, statement};
 use super::suite::contract;
 
-/// "Within a few seconds", for calls without a timeout.
+/// The time limit for calls that take no timeout.
 const FEW_SECONDS: Duration = Duration::from_secs(5);
 
 /// How much later than its timeout a call may return, on a machine that is busy.
@@ -38,44 +37,44 @@ contract! {
         memory: #[tokio::test(start_paused = true)] => &Switch::default();
     }
     holds {
-        a_write_arrives_as_it_was_sent_and_its_reply_comes_back,
-        a_read_brings_the_copy_as_it_is_held,
-        the_trace_of_a_call_comes_along,
-        digests_arrive_as_they_are,
-        the_time_of_a_peer_arrives_as_it_is,
-        a_pull_brings_exactly_the_entries_of_its_buckets_by_bucket,
-        a_pull_that_breaks_off_says_so_and_ends,
-        summaries_are_of_exactly_the_entries_of_their_buckets_by_bucket,
-        a_fetch_brings_the_entries_of_its_keys_that_are_held,
-        a_push_is_applied_as_it_was_sent,
-        a_rejection_arrives_with_its_reason,
-        a_fence_arrives_as_it_was_sent_and_so_does_its_refusal,
-        an_announcement_arrives_and_so_does_its_answer,
-        a_refused_announcement_says_why,
-        a_packet_arrives_as_it_was_sent,
-        a_request_for_another_node_is_refused_and_not_served,
-        another_cluster_is_refused_by_both_names_and_not_served,
-        a_closed_port_is_unreachable_at_once,
-        an_address_that_is_none_is_unreachable_at_once,
-        a_peer_that_never_answers_is_timed_out_in_time,
-        a_peer_that_hangs_is_timed_out_in_time,
-        a_peer_that_went_away_is_unreachable_at_once_and_reached_again_when_it_is_back,
-        a_peer_that_moved_is_reached_where_it_is_now,
-        a_peer_is_reached_once_it_has_its_address_back_from_another,
-        a_write_under_way_when_the_peer_goes_away_is_not_called_unseen,
-        dropping_the_future_of_a_write_does_not_take_it_back,
-        a_released_peer_finishes_what_is_under_way_and_is_reached_by_the_next_call,
-        a_thousand_calls_at_once_each_get_their_own_answer,
-        many_large_values_travel_at_once_in_every_way,
-        the_largest_value_travels_in_every_way,
-        a_read_overtakes_a_write_that_hangs,
-        closing_lets_a_write_under_way_finish,
-        closing_waits_no_longer_than_the_timeout_of_what_is_under_way,
-        there_is_no_round_trip_without_a_call,
+        write_and_its_reply_arrive_unchanged,
+        read_returns_stored_state,
+        trace_context_is_propagated,
+        digests_arrive_unchanged,
+        peer_clock_reading_arrives_unchanged,
+        pull_returns_entries_of_requested_buckets_in_order,
+        interrupted_pull_returns_error_and_ends,
+        summaries_cover_requested_buckets_in_order,
+        fetch_returns_entries_of_existing_keys,
+        pushed_entries_are_applied_unchanged,
+        rejection_includes_reason,
+        fence_request_and_its_rejection_arrive_unchanged,
+        announcement_and_its_reply_arrive_unchanged,
+        rejected_announcement_includes_reason,
+        gossip_packet_arrives_unchanged,
+        request_for_wrong_node_id_is_rejected,
+        request_from_other_cluster_is_rejected_naming_both_clusters,
+        closed_port_is_immediately_unreachable,
+        invalid_address_is_immediately_unreachable,
+        calls_to_silent_peer_time_out,
+        calls_to_hung_peer_time_out,
+        stopped_peer_is_unreachable_until_it_restarts,
+        moved_peer_is_reached_at_new_address,
+        peer_is_reached_after_other_node_releases_its_address,
+        in_flight_write_to_stopped_peer_is_timed_out_not_unreachable,
+        dropping_write_future_does_not_cancel_write,
+        released_peer_finishes_in_flight_calls_and_stays_reachable,
+        concurrent_calls_each_get_their_own_reply,
+        many_large_values_transfer_concurrently_in_all_calls,
+        largest_value_transfers_in_all_calls,
+        read_is_not_blocked_by_hung_write,
+        close_lets_in_flight_write_finish,
+        close_waits_at_most_until_in_flight_calls_time_out,
+        round_trip_time_is_unknown_before_first_call,
     }
 }
 
-async fn a_write_arrives_as_it_was_sent_and_its_reply_comes_back(network: &dyn Network) {
+async fn write_and_its_reply_arrive_unchanged(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     let model = FakeReplica::new(0, BLUE);
@@ -89,7 +88,7 @@ async fn a_write_arrives_as_it_was_sent_and_its_reply_comes_back(network: &dyn N
     assert!(replica.applied() == sent);
 }
 
-async fn a_read_brings_the_copy_as_it_is_held(network: &dyn Network) {
+async fn read_returns_stored_state(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     let mut keys = Vec::new();
@@ -105,7 +104,7 @@ async fn a_read_brings_the_copy_as_it_is_held(network: &dyn Network) {
     assert!(asked.iter().step_by(2).map(ReadTarget::key).eq(&keys));
 }
 
-async fn the_trace_of_a_call_comes_along(network: &dyn Network) {
+async fn trace_context_is_propagated(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     let trace = |flags| {
@@ -121,7 +120,7 @@ async fn the_trace_of_a_call_comes_along(network: &dyn Network) {
     assert_eq!(replica.seen().traces, [trace("01"), trace("00")]);
 }
 
-async fn digests_arrive_as_they_are(network: &dyn Network) {
+async fn digests_arrive_unchanged(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for write in std::iter::once(keyed("k", 1, None)).chain(many_entries(2_000)) {
@@ -137,7 +136,7 @@ async fn digests_arrive_as_they_are(network: &dyn Network) {
     }
 }
 
-async fn the_time_of_a_peer_arrives_as_it_is(network: &dyn Network) {
+async fn peer_clock_reading_arrives_unchanged(network: &dyn Network) {
     let (peer, _replica) = serve_one(network);
     let transport = network.transport(BLUE);
     assert_eq!(transport.clocks(&peer, LONG).await, Ok(CLOCKS));
@@ -146,7 +145,7 @@ async fn the_time_of_a_peer_arrives_as_it_is(network: &dyn Network) {
     }
 }
 
-async fn a_pull_brings_exactly_the_entries_of_its_buckets_by_bucket(network: &dyn Network) {
+async fn pull_returns_entries_of_requested_buckets_in_order(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for write in many_entries(2_500).chain(every_kind_of_entry()) {
@@ -178,7 +177,7 @@ async fn a_pull_brings_exactly_the_entries_of_its_buckets_by_bucket(network: &dy
     }
 }
 
-async fn a_pull_that_breaks_off_says_so_and_ends(network: &dyn Network) {
+async fn interrupted_pull_returns_error_and_ends(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     let chunk = EntryChunk {
@@ -194,7 +193,7 @@ async fn a_pull_that_breaks_off_says_so_and_ends(network: &dyn Network) {
     assert_eq!(next(stream.as_mut()).await, None);
 }
 
-async fn summaries_are_of_exactly_the_entries_of_their_buckets_by_bucket(network: &dyn Network) {
+async fn summaries_cover_requested_buckets_in_order(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for write in many_entries(2_500).chain(every_kind_of_entry()) {
@@ -209,7 +208,7 @@ async fn summaries_are_of_exactly_the_entries_of_their_buckets_by_bucket(network
         let (mut found, mut complete) = (Vec::new(), None);
         while let Some(chunk) = next(stream.as_mut()).await {
             let EntryChunk { entries, complete_through } = chunk.unwrap();
-            assert!(entries.iter().all(|told| Some(Bucket::of(&told.key)) > complete));
+            assert!(entries.iter().all(|it| Some(Bucket::of(&it.key)) > complete));
             found.extend(entries);
             complete = complete.max(complete_through);
         }
@@ -222,7 +221,7 @@ async fn summaries_are_of_exactly_the_entries_of_their_buckets_by_bucket(network
     }
 }
 
-async fn a_fetch_brings_the_entries_of_its_keys_that_are_held(network: &dyn Network) {
+async fn fetch_returns_entries_of_existing_keys(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for write in every_kind_of_entry() {
@@ -230,7 +229,7 @@ async fn a_fetch_brings_the_entries_of_its_keys_that_are_held(network: &dyn Netw
     }
     let mut held: Vec<_> = replica.store.keys_in(&BucketSet::all()).collect();
     held.sort();
-    let most: Vec<_> = (0..MAX_FETCHED.0).map(|n| key(&format!("absent-{n:050}"))).collect();
+    let most: Vec<_> = (0..MAX_FETCHED_KEYS).map(|n| key(&format!("absent-{n:050}"))).collect();
     let long = vec![key("set").with_member(vec![b'm'; 3 << 20]).unwrap()];
     replica.store.merge(&KeyedEntry::new(long[0].clone(), keyed("set", 1, Some("v")).entry));
     for (asked, held) in
@@ -254,7 +253,7 @@ async fn a_fetch_brings_the_entries_of_its_keys_that_are_held(network: &dyn Netw
     }
 }
 
-async fn a_push_is_applied_as_it_was_sent(network: &dyn Network) {
+async fn pushed_entries_are_applied_unchanged(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     // Older than what the peer holds: that is no failure.
@@ -272,7 +271,7 @@ async fn a_push_is_applied_as_it_was_sent(network: &dyn Network) {
     }
 }
 
-async fn a_rejection_arrives_with_its_reason(network: &dyn Network) {
+async fn rejection_includes_reason(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for why in [ApplyError::Log(LogError::DiskFull), ApplyError::NotReady("replaying \"ä\"")] {
@@ -295,7 +294,7 @@ async fn a_rejection_arrives_with_its_reason(network: &dyn Network) {
     assert!(transport.write(&peer, keyed("k", 1, None), LONG.into()).await.is_ok());
 }
 
-async fn a_fence_arrives_as_it_was_sent_and_so_does_its_refusal(network: &dyn Network) {
+async fn fence_request_and_its_rejection_arrive_unchanged(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     let taken = certification(u64::MAX);
@@ -307,15 +306,15 @@ async fn a_fence_arrives_as_it_was_sent_and_so_does_its_refusal(network: &dyn Ne
 }
 
 fn certification(generation: u64) -> Certification {
-    let horizon = Timestamp::from_nanos(1_234_567_890_123_456_789);
-    Certification { horizon, generation, age: Duration::from_nanos(987_654_321_987) }
+    let gc_watermark = Timestamp::from_nanos(1_234_567_890_123_456_789);
+    Certification { gc_watermark, generation, age: Duration::from_nanos(987_654_321_987) }
 }
 
-async fn an_announcement_arrives_and_so_does_its_answer(network: &dyn Network) {
+async fn announcement_and_its_reply_arrive_unchanged(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for phase in [Phase::Joining, Phase::Joined, Phase::Left] {
-        let mut ours = statement(BLUE, member(5, phase));
+        let mut ours = statement(BLUE, node_info(5, phase));
         ours.protocol = ProtocolRange { min: 1, max: u32::MAX };
         let theirs = transport.announce(&peer.addr, ours.clone(), LONG).await;
         assert_eq!(theirs, Ok(statement(BLUE, replica.me.clone())));
@@ -323,7 +322,7 @@ async fn an_announcement_arrives_and_so_does_its_answer(network: &dyn Network) {
     }
 }
 
-async fn a_refused_announcement_says_why(network: &dyn Network) {
+async fn rejected_announcement_includes_reason(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     let range = |min, max| ProtocolRange { min, max };
@@ -336,13 +335,13 @@ async fn a_refused_announcement_says_why(network: &dyn Network) {
         HandshakeError::SameAddress { addr: "näme:1".into() },
     ] {
         *replica.refuses.lock().unwrap() = Some(refusal.clone());
-        let ours = statement(BLUE, member(5, Phase::Joined));
+        let ours = statement(BLUE, node_info(5, Phase::Joined));
         let refused = transport.announce(&peer.addr, ours, LONG).await;
         assert_eq!(refused, Err(PeerError::Refused(refusal)));
     }
 }
 
-async fn a_packet_arrives_as_it_was_sent(network: &dyn Network) {
+async fn gossip_packet_arrives_unchanged(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     let every_byte: Vec<u8> = (0..=u8::MAX).cycle().take(1_400).collect();
@@ -354,7 +353,7 @@ async fn a_packet_arrives_as_it_was_sent(network: &dyn Network) {
         })
         .await;
     }
-    // Nobody there, nowhere to be: nothing happens.
+    // Packets to closed, silent and invalid addresses are dropped.
     for addr in [network.closed(), network.silent(), "🦀".into(), String::new()] {
         for _ in 0..1_000 {
             transport.gossip(&addr, vec![1]);
@@ -362,14 +361,14 @@ async fn a_packet_arrives_as_it_was_sent(network: &dyn Network) {
     }
 }
 
-async fn a_request_for_another_node_is_refused_and_not_served(network: &dyn Network) {
+async fn request_for_wrong_node_id_is_rejected(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     let (expected, found) = (NodeId::new(u64::MAX), peer.id);
     let other = Peer { id: expected, ..peer };
     let refused = Err(PeerError::Refused(HandshakeError::WrongNode { expected, found }));
     for (call, outcome) in every_call(transport.as_ref(), &other, LONG).await {
-        // An announcement is for whoever is there.
+        // An announcement goes to an address, not to a node id.
         let expected = if call == "announce" { Ok(()) } else { refused.clone() };
         assert_eq!(outcome, expected, "{call}");
     }
@@ -377,7 +376,7 @@ async fn a_request_for_another_node_is_refused_and_not_served(network: &dyn Netw
     assert_eq!(seen, Seen::default());
 }
 
-async fn another_cluster_is_refused_by_both_names_and_not_served(network: &dyn Network) {
+async fn request_from_other_cluster_is_rejected_naming_both_clusters(network: &dyn Network) {
     let replica = FakeReplica::new(2, "grün");
     let peer = Peer { id: replica.me.id, addr: network.serve(&replica) };
     let transport = network.transport(BLUE);
@@ -397,7 +396,7 @@ async fn another_cluster_is_refused_by_both_names_and_not_served(network: &dyn N
     assert_eq!(seen, Seen::default());
 }
 
-async fn a_closed_port_is_unreachable_at_once(network: &dyn Network) {
+async fn closed_port_is_immediately_unreachable(network: &dyn Network) {
     let peer = Peer { id: NodeId::new(2), addr: network.closed() };
     let transport = network.transport(BLUE);
     for _ in 0..3 {
@@ -409,7 +408,7 @@ async fn a_closed_port_is_unreachable_at_once(network: &dyn Network) {
     }
 }
 
-async fn an_address_that_is_none_is_unreachable_at_once(network: &dyn Network) {
+async fn invalid_address_is_immediately_unreachable(network: &dyn Network) {
     let transport = network.transport(BLUE);
     for addr in ["", ":", "127.0.0.1:99999", "[::1", "a b:1", "\0:1", "\n", "🦀:1"] {
         let peer = Peer { id: NodeId::new(2), addr: addr.into() };
@@ -424,7 +423,7 @@ async fn an_address_that_is_none_is_unreachable_at_once(network: &dyn Network) {
     }
 }
 
-async fn a_peer_that_never_answers_is_timed_out_in_time(network: &dyn Network) {
+async fn calls_to_silent_peer_time_out(network: &dyn Network) {
     let peer = Peer { id: NodeId::new(2), addr: network.silent() };
     let transport = network.transport(BLUE);
     for (call, outcome) in every_call(transport.as_ref(), &peer, SHORT).await {
@@ -432,7 +431,7 @@ async fn a_peer_that_never_answers_is_timed_out_in_time(network: &dyn Network) {
     }
 }
 
-async fn a_peer_that_hangs_is_timed_out_in_time(network: &dyn Network) {
+async fn calls_to_hung_peer_time_out(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     replica.hang();
@@ -449,9 +448,7 @@ async fn a_peer_that_hangs_is_timed_out_in_time(network: &dyn Network) {
     all_reach(transport.as_ref(), &peer).await;
 }
 
-async fn a_peer_that_went_away_is_unreachable_at_once_and_reached_again_when_it_is_back(
-    network: &dyn Network,
-) {
+async fn stopped_peer_is_unreachable_until_it_restarts(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for _ in 0..2 {
@@ -472,7 +469,7 @@ async fn a_peer_that_went_away_is_unreachable_at_once_and_reached_again_when_it_
     all_reach(transport.as_ref(), &peer).await;
 }
 
-async fn a_peer_that_moved_is_reached_where_it_is_now(network: &dyn Network) {
+async fn moved_peer_is_reached_at_new_address(network: &dyn Network) {
     let transport = network.transport(BLUE);
     let houses = [FakeReplica::new(2, BLUE), FakeReplica::new(2, BLUE)];
     let addrs = [network.serve(&houses[0]), network.serve(&houses[1])];
@@ -486,7 +483,7 @@ async fn a_peer_that_moved_is_reached_where_it_is_now(network: &dyn Network) {
     assert_eq!((houses[0].applied().len(), houses[1].applied().len()), (4, 2));
 }
 
-async fn a_peer_is_reached_once_it_has_its_address_back_from_another(network: &dyn Network) {
+async fn peer_is_reached_after_other_node_releases_its_address(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     let squatter = FakeReplica::new(3, BLUE);
@@ -507,7 +504,7 @@ async fn a_peer_is_reached_once_it_has_its_address_back_from_another(network: &d
     assert_eq!(squatter.applied(), []);
 }
 
-async fn a_write_under_way_when_the_peer_goes_away_is_not_called_unseen(network: &dyn Network) {
+async fn in_flight_write_to_stopped_peer_is_timed_out_not_unreachable(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     replica.hang();
@@ -524,15 +521,13 @@ async fn a_write_under_way_when_the_peer_goes_away_is_not_called_unseen(network:
     };
     let (outcome, ()) = join(outcome, network.stop(&peer.addr)).await;
     assert_eq!(outcome, Err(PeerError::TimedOut));
-    eventually("the write was carried out", async || {
+    eventually("the write was executed", async || {
         replica.applied() == [(write.clone(), Origin::Replica)]
     })
     .await;
 }
 
-async fn a_released_peer_finishes_what_is_under_way_and_is_reached_by_the_next_call(
-    network: &dyn Network,
-) {
+async fn released_peer_finishes_in_flight_calls_and_stays_reachable(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     all_reach(transport.as_ref(), &peer).await;
@@ -549,7 +544,7 @@ async fn a_released_peer_finishes_what_is_under_way_and_is_reached_by_the_next_c
     all_reach(transport.as_ref(), &peer).await;
 }
 
-async fn dropping_the_future_of_a_write_does_not_take_it_back(network: &dyn Network) {
+async fn dropping_write_future_does_not_cancel_write(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for time in 1..=5 {
@@ -562,11 +557,11 @@ async fn dropping_the_future_of_a_write_does_not_take_it_back(network: &dyn Netw
         }
         replica.go_on();
         let last = Some((write, Origin::Replica));
-        eventually("the write was carried out", async || replica.applied().pop() == last).await;
+        eventually("the write was executed", async || replica.applied().pop() == last).await;
     }
 }
 
-async fn a_thousand_calls_at_once_each_get_their_own_answer(network: &dyn Network) {
+async fn concurrent_calls_each_get_their_own_reply(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for number in 0..1_000 {
@@ -603,8 +598,8 @@ async fn a_thousand_calls_at_once_each_get_their_own_answer(network: &dyn Networ
     assert_eq!(replica.applied().len(), 1_000);
 }
 
-/// Together they are larger than any message may be, requests and answers alike.
-async fn many_large_values_travel_at_once_in_every_way(network: &dyn Network) {
+/// Together the values exceed the message size limit, both in requests and in replies.
+async fn many_large_values_transfer_concurrently_in_all_calls(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     let text = "v".repeat(1 << 20);
@@ -641,7 +636,7 @@ async fn many_large_values_travel_at_once_in_every_way(network: &dyn Network) {
     assert_eq!(pulled, 40);
 }
 
-async fn the_largest_value_travels_in_every_way(network: &dyn Network) {
+async fn largest_value_transfers_in_all_calls(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     let (name, text) = ("k".repeat(1_024), "v".repeat(16 << 20));
@@ -663,7 +658,7 @@ async fn the_largest_value_travels_in_every_way(network: &dyn Network) {
     assert_eq!(origins, [Origin::Replica, Origin::Replica, Origin::Sync]);
 }
 
-async fn a_read_overtakes_a_write_that_hangs(network: &dyn Network) {
+async fn read_is_not_blocked_by_hung_write(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     for time in 1..=5 {
@@ -682,7 +677,7 @@ async fn a_read_overtakes_a_write_that_hangs(network: &dyn Network) {
     }
 }
 
-async fn closing_lets_a_write_under_way_finish(network: &dyn Network) {
+async fn close_lets_in_flight_write_finish(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     replica.hang();
@@ -697,7 +692,7 @@ async fn closing_lets_a_write_under_way_finish(network: &dyn Network) {
     assert_eq!(reply, Ok(WriteReply::Applied { previous: None }));
 }
 
-async fn closing_waits_no_longer_than_the_timeout_of_what_is_under_way(network: &dyn Network) {
+async fn close_waits_at_most_until_in_flight_calls_time_out(network: &dyn Network) {
     let (peer, replica) = serve_one(network);
     let transport = network.transport(BLUE);
     replica.hang();
@@ -713,7 +708,7 @@ async fn closing_waits_no_longer_than_the_timeout_of_what_is_under_way(network: 
     assert!(began.elapsed() < SHORT + SLACK, "{:?}", began.elapsed());
 }
 
-async fn there_is_no_round_trip_without_a_call(network: &dyn Network) {
+async fn round_trip_time_is_unknown_before_first_call(network: &dyn Network) {
     let (peer, _replica) = serve_one(network);
     assert_eq!(network.transport(BLUE).round_trip(peer.id), None);
 }
@@ -723,7 +718,7 @@ fn serve_one(network: &dyn Network) -> (Peer, Arc<FakeReplica>) {
     (Peer { id: replica.me.id, addr: network.serve(&replica) }, replica)
 }
 
-/// Makes every call there is at once, and holds each to its timeout.
+/// Makes every kind of call concurrently, and panics if one outlasts its timeout.
 async fn every_call(
     transport: &dyn PeerTransport,
     peer: &Peer,
@@ -731,7 +726,7 @@ async fn every_call(
 ) -> Vec<(&'static str, Result<(), PeerError>)> {
     let write = keyed("k", 1, Some("v"));
     let (pushed, read) = (vec![write.clone()], write.key.clone());
-    let ours = statement(BLUE, member(1, Phase::Joined));
+    let ours = statement(BLUE, node_info(1, Phase::Joined));
     let calls: [(_, BoxFuture<'_, Result<(), PeerError>>); 11] = [
         ("write", Box::pin(async { transport.write(peer, write, timeout.into()).await.map(drop) })),
         (
@@ -768,7 +763,7 @@ async fn every_call(
     .await
 }
 
-/// Waits until every call is answered.
+/// Waits until every kind of call to `peer` succeeds.
 pub async fn all_reach(transport: &dyn PeerTransport, peer: &Peer) {
     eventually("the peer is reached", async || {
         every_call(transport, peer, LONG).await.iter().all(|(_, outcome)| outcome.is_ok())

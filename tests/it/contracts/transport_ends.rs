@@ -1,4 +1,4 @@
-//! What ends a stream of calls, and what must not end with it.
+//! Shutdown of gRPC streams: when connections close, and that in-flight calls still finish.
 //!
 //! The connection is a pipe of this process, so that a test sees when it is closed.
 
@@ -20,7 +20,7 @@ use super::replica::{DEADLINE, FakeReplica};
 
 const PIPE_BYTES: usize = 1 << 16;
 
-/// A node, the way to it, and the connections in between, each of which is a task until it is closed.
+/// A server, a transport to it, and their connections. Each connection is a task that ends when it closes.
 struct Ends {
     replica: Arc<FakeReplica>,
     peer: Peer,
@@ -53,7 +53,7 @@ fn ends() -> Ends {
     Ends { replica, peer, transport, connections, server, stop }
 }
 
-/// With one connection, over which something was written, and no more to come.
+/// Returns `Ends` with exactly one open connection, which has carried one write.
 async fn connected() -> Ends {
     let ends = ends();
     let reply = ends.transport.write(&ends.peer, keyed("k", 1, Some("v")), LONG.into()).await;
@@ -68,7 +68,7 @@ async fn soon(what: &str, done: impl Future<Output = ()>) {
 }
 
 #[tokio::test]
-async fn a_write_that_was_taken_is_answered_although_the_server_stops() {
+async fn accepted_write_gets_reply_while_server_stops() {
     let ends = ends();
     ends.replica.hang();
     let writing = ends.transport.write(&ends.peer, keyed("k", 1, Some("v")), LONG.into());
@@ -84,14 +84,14 @@ async fn a_write_that_was_taken_is_answered_although_the_server_stops() {
 }
 
 #[tokio::test]
-async fn the_connection_to_a_peer_that_is_released_is_closed() {
+async fn releasing_peer_closes_its_connection() {
     let ends = connected().await;
     ends.transport.release(&ends.peer);
     soon("the connection is open", ends.connections.wait()).await;
 }
 
 #[tokio::test]
-async fn a_transport_that_is_closed_leaves_no_connection() {
+async fn closing_transport_closes_all_connections() {
     let ends = connected().await;
     soon("it does not close", ends.transport.close()).await;
     soon("the connection is open", ends.connections.wait()).await;

@@ -14,7 +14,7 @@ use super::transport::all_reach;
 
 /// Both nodes stay up, so no connection breaks.
 #[tokio::test]
-async fn a_peer_is_reached_once_its_name_leads_to_it_again() {
+async fn peer_is_reached_once_stale_dns_name_is_corrected() {
     let network = Loopback::default();
     let (replica, other) = (FakeReplica::new(2, BLUE), FakeReplica::new(3, BLUE));
     let addrs = [network.serve(&other), network.serve(&replica)];

@@ -1,4 +1,4 @@
-//! Entries over gRPC on a link that is slow: whoever waits sees that something comes.
+//! Entries over gRPC on a slow link: the waiting side must keep seeing progress.
 //!
 //! The link is a pipe of this process that carries little at a time, and time is paused.
 
@@ -19,11 +19,11 @@ use tokio_util::task::TaskTracker;
 use super::networks::{BLUE, keyed};
 use super::replica::FakeReplica;
 
-/// What passes at a time, and how often: 64 KiB per second.
+/// The link carries `AT_A_TIME` bytes once per `EVERY`, which is 64 KiB per second.
 const AT_A_TIME: usize = 8 * 1_024;
 const EVERY: Duration = Duration::from_millis(125);
 
-/// How long nothing may come: the timeout of one call to a peer.
+/// The longest allowed gap without data: the timeout of one call to a peer.
 const SILENCE: Duration = Duration::from_secs(2);
 
 const MIB: usize = 1 << 20;
@@ -38,7 +38,7 @@ async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin
     }
 }
 
-/// Two ends, and what carries bytes between them.
+/// Returns the two ends of a slow pipe, and spawns the tasks that copy bytes between them.
 fn slow_link(tasks: &TaskTracker) -> (DuplexStream, DuplexStream) {
     let (ours, near) = duplex(AT_A_TIME);
     let (far, theirs) = duplex(AT_A_TIME);
@@ -48,7 +48,7 @@ fn slow_link(tasks: &TaskTracker) -> (DuplexStream, DuplexStream) {
     (ours, theirs)
 }
 
-/// A node behind a slow link, and the way to it.
+/// Serves `replica` behind a slow link, and returns a transport to it.
 fn behind_a_slow_link(replica: &Arc<FakeReplica>, tasks: &TaskTracker) -> Arc<GrpcPeers> {
     let (sender, accepted) = mpsc::channel::<io::Result<DuplexStream>>(8);
     let options = ServerOptions::new(BLUE, replica.me.id);
@@ -66,7 +66,7 @@ fn behind_a_slow_link(replica: &Arc<FakeReplica>, tasks: &TaskTracker) -> Arc<Gr
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_value_is_pulled_over_a_slow_link_without_a_long_silence() {
+async fn large_pull_over_slow_link_makes_steady_progress() {
     let (replica, tasks) = (FakeReplica::new(2, BLUE), TaskTracker::new());
     let peer = Peer { id: replica.me.id, addr: "node-2:1".into() };
     let value = "v".repeat(MIB);
@@ -86,12 +86,12 @@ async fn a_large_value_is_pulled_over_a_slow_link_without_a_long_silence() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_value_is_pushed_over_a_slow_link_without_being_taken_for_dead() {
+async fn large_push_over_slow_link_keeps_connection_alive() {
     let (replica, tasks) = (FakeReplica::new(2, BLUE), TaskTracker::new());
     let peer = Peer { id: replica.me.id, addr: "node-2:1".into() };
     let transport = behind_a_slow_link(&replica, &tasks);
     let (write, began) = (keyed("k", 1, Some(&"v".repeat(2 * MIB))), Instant::now());
-    // Longer than the transport believes in a connection that does not answer.
+    // This takes longer than the transport waits before it drops an unresponsive connection.
     assert_eq!(transport.push(&peer, vec![write.clone()], Duration::from_secs(66)).await, Ok(()));
     assert!(began.elapsed() > Duration::from_secs(30), "{:?}: not a slow link", began.elapsed());
     assert_eq!(replica.store.get(&write.key), Some(write.entry));

@@ -1,8 +1,7 @@
 //! Peers over gRPC that break the protocol, on either side of the wire.
 //!
-//! The messages are generated from `proto/` here once more, so that a test can send what the
-//! adapter never would. Whatever comes: nothing panics, nothing hangs, nothing is believed, and the
-//! next honest call is served.
+//! The messages are generated from `proto/` again here, so that a test can send what the adapter never would.
+//! No input may cause a panic or a hang. Invalid data is never accepted, and the next valid call is served.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -26,29 +25,17 @@ use tonic::transport::{Channel, Server};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::networks::{AT_ONCE, BLUE, LONG, Loopback, Network, eventually, key, keyed, next};
-use super::replica::{FakeReplica, Seen, member, statement};
+use super::replica::{FakeReplica, Seen, node_info, statement};
 
-#[allow(
-    dead_code,
-    missing_docs,
-    unused_qualifications,
-    clippy::all,
-    clippy::pedantic,
-    clippy::allow_attributes_without_reason,
-    reason = "generated code"
-)]
-mod wire {
-    tonic::include_proto!("lally.v1");
-}
-
+use lally::adapters::grpc::wire;
 use wire::peer_client::PeerClient;
 use wire::{reply, request};
 
-/// The stored form of a member, which ends in the length of its key.
+/// A malformed key: the stored form of a member, truncated after the length of its key.
 const CUT_KEY: &[u8] = b"\x01\x00";
 
 #[tokio::test]
-async fn an_answer_to_something_else_is_a_breach_of_the_protocol() {
+async fn mismatched_or_invalid_reply_is_protocol_error() {
     let copy = || Some(reply::Kind::Copy(Box::default()));
     let applied = || Some(reply::Kind::Applied(wire::Applied { previous: None }));
     let no_utf8 =
@@ -78,12 +65,12 @@ async fn an_answer_to_something_else_is_a_breach_of_the_protocol() {
 }
 
 #[tokio::test]
-async fn answers_to_nobody_and_answers_twice_reach_nobody() {
+async fn unknown_and_duplicate_replies_are_ignored() {
     let applied = || Some(reply::Kind::Applied(wire::Applied { previous: None }));
     let rejected = || Some(reply::Kind::Rejected("too late".into()));
     let liar = Liar::answering(move |id| {
-        let nobody = [(0, rejected()), (u64::MAX, rejected()), (id + 1_000, rejected())];
-        vec![replies([]), replies(nobody), replies([(id, applied()), (id, rejected())])]
+        let unknown = [(0, rejected()), (u64::MAX, rejected()), (id + 1_000, rejected())];
+        vec![replies([]), replies(unknown), replies([(id, applied()), (id, rejected())])]
     });
     let (peer, transport) = liar.serve();
     for time in 0..50 {
@@ -93,7 +80,7 @@ async fn answers_to_nobody_and_answers_twice_reach_nobody() {
 }
 
 #[tokio::test]
-async fn a_stream_that_ends_or_breaks_leaves_its_calls_timed_out_at_once() {
+async fn broken_stream_immediately_times_out_pending_calls() {
     let part = |total_bytes, data: &[u8]| wire::ReplyBatch {
         replies: Vec::new(),
         fragment: Some(wire::Fragment { total_bytes, data: Bytes::copy_from_slice(data) }),
@@ -127,7 +114,7 @@ async fn a_stream_that_ends_or_breaks_leaves_its_calls_timed_out_at_once() {
 }
 
 #[tokio::test]
-async fn a_connection_that_breaks_leaves_its_calls_timed_out_at_once_and_is_made_again() {
+async fn broken_connection_times_out_pending_calls_and_reconnects() {
     let honest = Honest::new();
     let relay = Relay::to(&honest.peer.addr);
     let peer = Peer { addr: relay.addr.clone(), ..honest.peer.clone() };
@@ -135,7 +122,7 @@ async fn a_connection_that_breaks_leaves_its_calls_timed_out_at_once_and_is_made
     for time in 1..=3 {
         honest.replica.hang();
         let write = keyed("k", time, Some("v"));
-        let ours = statement(BLUE, member(1, Phase::Joined));
+        let ours = statement(BLUE, node_info(1, Phase::Joined));
         let calls = async {
             tokio::join!(
                 transport.write(&peer, write.clone(), LONG.into()),
@@ -154,7 +141,7 @@ async fn a_connection_that_breaks_leaves_its_calls_timed_out_at_once_and_is_made
         assert_eq!(outcomes.1, Err(PeerError::TimedOut));
         assert_eq!(outcomes.2, Err(PeerError::TimedOut));
         honest.replica.go_on();
-        eventually("the write was carried out", async || {
+        eventually("the write was executed", async || {
             honest.replica.applied().contains(&(write.clone(), Origin::Replica))
         })
         .await;
@@ -167,19 +154,19 @@ async fn a_connection_that_breaks_leaves_its_calls_timed_out_at_once_and_is_made
 }
 
 #[tokio::test]
-async fn an_answer_out_of_bounds_is_a_breach_of_the_protocol() {
+async fn out_of_bounds_reply_is_protocol_error() {
     let liar = Liar::answering(|_| Vec::new());
     let (peer, transport) = liar.serve();
-    let ours = || statement(BLUE, member(1, Phase::Joined));
+    let ours = || statement(BLUE, node_info(1, Phase::Joined));
     for answer in [
         wire::Announcement::default(),
-        wire::Announcement { sender: Some(wire::Member::default()), ..Default::default() },
-        wire::Announcement { sender: Some(odd_member(9, "h:1")), ..Default::default() },
-        wire::Announcement { sender: Some(odd_member(2, "")), ..Default::default() },
-        wire::Announcement { sender: Some(odd_member(2, &"h".repeat(513))), ..Default::default() },
+        wire::Announcement { sender: Some(wire::NodeInfo::default()), ..Default::default() },
+        wire::Announcement { sender: Some(odd_node(9, "h:1")), ..Default::default() },
+        wire::Announcement { sender: Some(odd_node(2, "")), ..Default::default() },
+        wire::Announcement { sender: Some(odd_node(2, &"h".repeat(513))), ..Default::default() },
         wire::Announcement {
-            sender: Some(odd_member(2, "h:1")),
-            members: vec![wire::Member::default()],
+            sender: Some(odd_node(2, "h:1")),
+            nodes: vec![wire::NodeInfo::default()],
             ..Default::default()
         },
     ] {
@@ -201,7 +188,7 @@ async fn an_answer_out_of_bounds_is_a_breach_of_the_protocol() {
 }
 
 #[tokio::test]
-async fn a_pull_ends_with_the_first_chunk_that_breaks_the_protocol() {
+async fn pull_ends_at_first_invalid_chunk() {
     let good = wire::Chunk {
         entries: vec![wire::Entry {
             key: "k".into(),
@@ -249,7 +236,7 @@ async fn a_pull_ends_with_the_first_chunk_that_breaks_the_protocol() {
 }
 
 #[tokio::test]
-async fn a_summary_that_makes_no_sense_ends_the_stream() {
+async fn invalid_summary_ends_stream() {
     let summary = |key: &[u8]| wire::SummaryChunk {
         summaries: vec![wire::Summary {
             key: Bytes::copy_from_slice(key),
@@ -276,7 +263,7 @@ async fn a_summary_that_makes_no_sense_ends_the_stream() {
 }
 
 #[tokio::test]
-async fn what_is_no_grpc_at_all_is_an_error_in_time() {
+async fn non_grpc_server_causes_prompt_error() {
     let says: [&[u8]; 5] = [
         b"",
         b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi",
@@ -291,7 +278,7 @@ async fn what_is_no_grpc_at_all_is_an_error_in_time() {
         std::thread::spawn(move || {
             for connection in listener.incoming() {
                 let mut connection = connection.unwrap();
-                // Whether anybody still listens is their business.
+                // The client may have disconnected already.
                 drop(connection.write_all(says));
                 drop(connection.read(&mut [0; 64]));
             }
@@ -307,7 +294,7 @@ async fn what_is_no_grpc_at_all_is_an_error_in_time() {
 }
 
 #[tokio::test]
-async fn a_request_that_is_malformed_is_rejected_and_those_beside_it_are_served() {
+async fn malformed_request_is_rejected_and_rest_of_batch_is_served() {
     let honest = Honest::new();
     let write = |key: &[u8], value: &[u8]| {
         let (key, value) = (Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value)));
@@ -324,7 +311,7 @@ async fn a_request_that_is_malformed_is_rejected_and_those_beside_it_are_served(
         Some(request::Kind::Read(wire::Read {
             key: Bytes::from_static(key),
             members: None,
-            tenure: 0,
+            epoch: 0,
         }))
     };
     let too_large = vec![b'v'; (64 << 20) + 1];
@@ -337,7 +324,7 @@ async fn a_request_that_is_malformed_is_rejected_and_those_beside_it_are_served(
         read(CUT_KEY),
         read(b"absent"),
     ];
-    // A trace that is none is passed over.
+    // An invalid trace context is ignored.
     let traces = [&[][..], b"x", &[0; 25], &[7; 26]].into_iter().cycle().map(Bytes::from_static);
     let numbered = (0..).zip(kinds).zip(traces);
     let requests = numbered.map(|((id, kind), trace)| wire::Request { id, kind, trace }).collect();
@@ -360,7 +347,7 @@ async fn a_request_that_is_malformed_is_rejected_and_those_beside_it_are_served(
 }
 
 #[tokio::test]
-async fn parts_that_do_not_fit_together_end_the_stream_and_nothing_else() {
+async fn inconsistent_fragments_end_only_their_stream() {
     let honest = Honest::new();
     let part = |total_bytes, data: &[u8]| wire::RequestBatch {
         requests: Vec::new(),
@@ -386,7 +373,7 @@ async fn parts_that_do_not_fit_together_end_the_stream_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_call_without_a_handshake_or_with_a_foreign_one_is_refused_and_not_served() {
+async fn call_with_missing_or_wrong_handshake_is_rejected() {
     let honest = Honest::new();
     let none = || Request::new(());
     let foreign = || handshake("green", "1-1", Some("0000000000000002"));
@@ -432,7 +419,7 @@ async fn a_call_without_a_handshake_or_with_a_foreign_one_is_refused_and_not_ser
 }
 
 #[tokio::test]
-async fn a_malformed_announcement_pull_or_push_is_refused_and_changes_nothing() {
+async fn malformed_announcement_pull_or_push_is_rejected() {
     let honest = Honest::new();
     let mut client = honest.client().await;
     let shake = || handshake(BLUE, "1-1", Some("0000000000000002"));
@@ -468,7 +455,7 @@ async fn a_malformed_announcement_pull_or_push_is_refused_and_changes_nothing() 
 }
 
 #[tokio::test]
-async fn a_server_that_was_sent_anything_but_grpc_serves_the_next() {
+async fn server_keeps_serving_after_non_grpc_input() {
     let honest = Honest::new();
     let garbage: [&[u8]; 4] = [
         b"",
@@ -490,11 +477,11 @@ async fn a_server_that_was_sent_anything_but_grpc_serves_the_next() {
 }
 
 #[tokio::test]
-async fn a_peer_that_takes_connections_but_never_speaks_is_known_to_be_gone() {
+async fn peer_that_accepts_but_never_speaks_is_unreachable() {
     let network = Loopback::default();
     let peer = Peer { id: NodeId::new(2), addr: network.silent() };
     let transport = network.transport(BLUE);
-    // No request was sent to somebody who never said who he is.
+    // The peer never identified itself, so no request was sent to it.
     let began = Instant::now();
     for time in 1..=100 {
         let write = transport.write(&peer, keyed("k", time, None), LONG.into()).await;
@@ -504,7 +491,7 @@ async fn a_peer_that_takes_connections_but_never_speaks_is_known_to_be_gone() {
 }
 
 #[tokio::test]
-async fn after_calls_there_is_a_round_trip() {
+async fn round_trip_time_is_known_after_call() {
     let honest = Honest::new();
     honest.transport.write(&honest.peer, keyed("k", 1, None), LONG.into()).await.unwrap();
     let round_trip = honest.transport.round_trip(honest.peer.id).unwrap();
@@ -512,7 +499,7 @@ async fn after_calls_there_is_a_round_trip() {
 }
 
 #[tokio::test]
-async fn a_closed_transport_reaches_nobody_and_says_so_at_once() {
+async fn closed_transport_fails_calls_immediately() {
     let honest = Honest::new();
     honest.still_serves().await;
     honest.transport.close().await;
@@ -525,12 +512,12 @@ async fn a_closed_transport_reaches_nobody_and_says_so_at_once() {
     assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
 }
 
-/// An honest node, and two ways to it: the adapter, and whatever a test makes up.
+/// A well-behaved node, which tests call through the real adapter or through a raw gRPC client.
 struct Honest {
     replica: Arc<FakeReplica>,
     peer: Peer,
     transport: Arc<dyn PeerTransport>,
-    /// Serves for as long as it is held.
+    /// Keeps the server running.
     _network: Loopback,
 }
 
@@ -546,7 +533,7 @@ impl Honest {
         PeerClient::connect(format!("http://{}", self.peer.addr)).await.unwrap()
     }
 
-    /// Sends these messages on one stream of the data plane; what came back until it ended.
+    /// Sends `batches` on one data stream, and returns all replies until the stream ends.
     async fn data(&self, batches: Vec<wire::RequestBatch>) -> Result<Vec<wire::Reply>, Status> {
         let shake = handshake(BLUE, "1-1", Some("0000000000000002"));
         let mut client = self.client().await;
@@ -569,7 +556,7 @@ impl Honest {
     }
 }
 
-/// A way to an address whose connections can be cut.
+/// A TCP proxy whose connections can be cut.
 struct Relay {
     addr: String,
     cut: watch::Sender<()>,
@@ -603,8 +590,7 @@ impl Relay {
     }
 }
 
-/// What the liar says on its data stream to the request of this number, and whether the stream
-/// ends after that.
+/// Maps a request id to the messages that a `Liar` sends on its data stream, and whether the stream then ends.
 type Answer = dyn Fn(u64) -> (Vec<Result<wire::ReplyBatch, Status>>, bool) + Send + Sync;
 
 /// A node that breaks the protocol.
@@ -615,7 +601,7 @@ struct Liar {
     tasks: TaskTracker,
 }
 
-/// What the liar says on other calls.
+/// A `Liar`'s replies to calls other than the data stream.
 #[derive(Default)]
 struct Says {
     announcement: wire::Announcement,
@@ -635,7 +621,7 @@ impl Liar {
         Self::new(move |id| (answer(id).into_iter().map(Ok).collect(), false))
     }
 
-    /// Serves, until the test ends; who it claims to be, and a way to it.
+    /// Serves until the test ends. Returns the peer that it claims to be, and a transport to it.
     fn serve(&self) -> (Peer, Arc<GrpcPeers>) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let peer = Peer { id: NodeId::new(2), addr: listener.local_addr().unwrap().to_string() };
@@ -756,12 +742,12 @@ fn replies(answers: impl IntoIterator<Item = (u64, Option<reply::Kind>)>) -> wir
     wire::ReplyBatch { replies, fragment: None }
 }
 
-fn odd_member(phase: i32, addr: &str) -> wire::Member {
+fn odd_node(phase: i32, addr: &str) -> wire::NodeInfo {
     let (grpc_addr, http_addr) = ("h:1".into(), addr.into());
-    wire::Member { id: 1, generation: 1, phase, grpc_addr, http_addr }
+    wire::NodeInfo { id: 1, generation: 1, phase, grpc_addr, http_addr }
 }
 
-/// A message in parts of half a MiB.
+/// Splits `batch` into fragments of 512 KiB.
 fn in_parts(batch: &wire::RequestBatch) -> Vec<wire::RequestBatch> {
     let whole = prost::Message::encode_to_vec(batch);
     let part = |data: &[u8]| wire::RequestBatch {
@@ -774,7 +760,7 @@ fn in_parts(batch: &wire::RequestBatch) -> Vec<wire::RequestBatch> {
     whole.chunks(512 * 1_024).map(part).collect()
 }
 
-/// What a call says of its caller and of whom it expects.
+/// A request with handshake metadata: the caller's cluster and protocol range, and the expected node id.
 fn handshake(cluster: &str, protocol: &str, node: Option<&str>) -> Request<()> {
     let mut request = Request::new(());
     let metadata = request.metadata_mut();

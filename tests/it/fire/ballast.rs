@@ -1,21 +1,19 @@
-//! Data that is on the disk and that nobody writes: it makes snapshots long, so that failures fall
-//! into the middle of them.
+//! Static data that makes snapshots take longer, so that failures happen in the middle of them.
 
 use super::server::{Outcome, Session};
 
-/// In all more than a snapshot is written with at a time, several times over.
+/// The number of ballast keys. Together they are several times the size of a snapshot's write chunk.
 const KEYS: usize = 24;
 const VALUE_BYTES: usize = 256 << 10;
 
-/// Whether a server has it.
+/// Tracks whether the ballast data has been written to a server.
 #[derive(Debug, Default)]
 pub struct Ballast {
     is_aboard: bool,
 }
 
 impl Ballast {
-    /// Writes it, if that was not done, and has the log compacted: after that it is on the disk,
-    /// whatever the policy.
+    /// Writes the ballast unless that is done, then compacts the log, so it is on disk under any fsync policy.
     pub fn take_on(&mut self, session: &mut dyn Session) -> Result<(), String> {
         if self.is_aboard {
             return Ok(());
@@ -31,7 +29,7 @@ impl Ballast {
         }
     }
 
-    /// What is wrong with it after a restart.
+    /// Describes the first ballast key that is missing or changed, if there is one.
     pub fn missing_from(&self, session: &mut dyn Session) -> Option<String> {
         let mut aboard = 0..if self.is_aboard { KEYS } else { 0 };
         let lost = aboard.find(|i| session.get(&name(*i)) != Some(value(*i)))?;

@@ -1,4 +1,4 @@
-//! Rounds of load, failure, restart and comparison; and their table.
+//! Runs rounds of load, failure, restart and comparison, and formats the results as a table.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -20,10 +20,10 @@ const WRITERS: usize = 4;
 
 /// The longest load before a failure.
 const LOAD: Duration = Duration::from_millis(300);
-/// And where what may be lost is counted in seconds.
+/// The longest load before a power cut under `everysec`, whose loss window is measured in seconds.
 const LONG_LOAD: Duration = Duration::from_secs(3);
 
-/// A moment within this time. A seed repeats it, as far as a machine repeats itself.
+/// A random duration below `most`. The seed repeats the duration, but not the machine's timing.
 pub fn moment_within(random: &mut StdRng, most: Duration) -> Duration {
     random.random_range(Duration::ZERO..most)
 }
@@ -33,25 +33,25 @@ pub fn moment_within(random: &mut StdRng, most: Duration) -> Duration {
 enum Failure {
     Kill,
     Cut(Cut),
-    /// It is stopped, and the power is cut when it has ended.
+    /// The server is stopped gracefully, then the power is cut.
     StopAndCut,
 }
 
-/// What came of the rounds of a server with one policy.
+/// The results of all rounds for one server and fsync policy.
 #[derive(Default)]
 pub struct Tally {
     pub rounds: usize,
     pub acknowledged: usize,
     pub lost: usize,
-    /// The longest time from the oldest lost acknowledgement to the failure,
+    /// The longest time from the oldest lost acknowledgement to the failure.
     pub oldest: Duration,
-    /// and to the last acknowledgement before it.
+    /// The longest time from the oldest lost acknowledgement to the last acknowledgement before the failure.
     pub span: Duration,
     pub lost_after_stop: usize,
     pub compacted: usize,
-    /// States that are no prefix of what was done.
+    /// Recovered states that match no prefix of the operations.
     pub disorder: Vec<String>,
-    /// Starts that failed, and answers and ends that should not be.
+    /// Failed starts, unexpected replies and unexpected exits.
     pub wrong: Vec<String>,
 }
 
@@ -64,13 +64,13 @@ pub struct Campaign {
 }
 
 impl Campaign {
-    /// Kills it with SIGKILL.
+    /// Runs the campaign, killing the server with SIGKILL in each round.
     pub fn kill(&self) -> Tally {
         let dir = tempfile::tempdir().unwrap();
         self.run(dir.path(), None)
     }
 
-    /// Cuts the power of its disk.
+    /// Runs the campaign, cutting the power of the server's disk in each round.
     pub fn cut(&self) -> Tally {
         let dir = tempfile::tempdir().unwrap();
         let disk = Disk::mount(dir.path());
@@ -90,7 +90,7 @@ impl Campaign {
         let mut histories: Vec<_> = (0..WRITERS).map(History::new).collect();
         let mut ballast = Ballast::default();
         for round in 1..=rounds {
-            // In the first half snapshots are of one piece.
+            // The first half runs without ballast, so each snapshot is a single chunk.
             if round > rounds / 2 {
                 tally.wrong.extend(ballast.take_on(&mut *server.session()).err());
             }
@@ -102,7 +102,7 @@ impl Campaign {
             };
             let is_short = disk.is_none() || policy != Policy::Everysec;
             let load = moment_within(&mut random, if is_short { LOAD } else { LONG_LOAD });
-            // Every other time: without, more is written.
+            // Compact in only half of the rounds, because more is written without compaction.
             let compacts = random.random_bool(0.5);
             let failed = fail_under_load(
                 (&mut *server, disk),
@@ -144,7 +144,7 @@ impl Campaign {
     }
 }
 
-/// The moment at which it failed.
+/// Runs the load, makes the server fail, and returns the time of the failure.
 fn fail_under_load(
     (server, disk): (&mut dyn Server, Option<&Disk>),
     histories: &mut [History],
@@ -164,7 +164,7 @@ fn fail_under_load(
             scope.spawn(move || compact(session, over, compacted))
         });
         let switch = disk.map(Disk::switch);
-        // Not a wait for a fact: the moment is what is random here.
+        // A deliberate sleep: it picks the random moment of the failure.
         thread::sleep(load);
         let failed = match (failure, switch) {
             (Failure::Kill, _) | (_, None) => {
@@ -189,7 +189,7 @@ fn fail_under_load(
     });
     tally.compacted += compacted.into_inner();
     if failure == Failure::Kill {
-        // A server whose disk is gone may say what it wants, but not one that is only killed.
+        // Errors are expected after a power cut, but not from a server that is only killed.
         let refusals = histories.iter().filter_map(|history| history.refusal.clone());
         tally.wrong.extend(refusals.chain(refusal));
     }
@@ -197,7 +197,7 @@ fn fail_under_load(
     failed.unwrap_or_else(Instant::now)
 }
 
-/// Has the log compacted again and again; what was refused.
+/// Compacts the log repeatedly until `over` is set. Returns the error if a compaction is rejected.
 fn compact(
     mut session: Box<dyn Session>,
     over: &AtomicBool,
@@ -226,7 +226,7 @@ pub fn side_by_side(
         campaigns.map(run).collect::<Vec<_>>()
     };
     thread::scope(|scope| {
-        // Nodes take their turns by the thread: Lally stays on this one.
+        // Test nodes take turns per thread, so Lally must stay on this thread.
         let redis = Redis::version().map(|_| scope.spawn(|| of(Kind::Redis)));
         let mut tallies = of(Kind::Lally);
         tallies.extend(redis.into_iter().flat_map(|redis| redis.join().unwrap()));

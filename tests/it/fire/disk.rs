@@ -12,12 +12,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use super::super::process::wait::{PATIENCE, eventually};
+use super::super::process::wait::{TIMEOUT, eventually};
 
-/// The size of the image, which takes up what is written to it.
+/// The size of the image file. The file is sparse.
 const BYTES: u64 = 1 << 30;
 
-/// Of the file system in it.
+/// The block size of the file system.
 const BLOCK_BYTES: u64 = 4_096;
 
 /// How the power is cut.
@@ -36,7 +36,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Makes one in this directory and mounts it there.
+    /// Creates a disk image in `dir` and mounts it there.
     pub fn mount(dir: &Path) -> Self {
         let (image, root) = (dir.join("image"), dir.join("disk"));
         File::create(&image).unwrap().set_len(BYTES).unwrap();
@@ -50,7 +50,7 @@ impl Disk {
         Self { image, root }
     }
 
-    /// What cuts the power of it; made beforehand, so that the cut takes no time.
+    /// Prepares a power switch for this disk in advance, so that the cut itself is instant.
     pub fn switch(&self) -> Switch {
         // FS_IOC_SHUTDOWN is _IOR('X', 125, __u32), linux/fs.h; perl is part of every Debian.
         let script = "open(F, '<', $ARGV[0]) or die $!; $| = 1; print \"ready\\n\"; \
@@ -64,13 +64,12 @@ impl Disk {
         switch
     }
 
-    /// The power is back. Nobody may have a file open on it.
+    /// Remounts the disk after a power cut. No file on it may be open.
     pub fn power_on(&self) {
         self.mount_again_after(|| {});
     }
 
-    /// Gives a file on it, which nobody has open, another length than it had, without touching its
-    /// data: the length that a power cut may leave.
+    /// Changes the length of a closed file without touching its data, as a power cut can.
     pub fn set_length(&self, file: &Path, bytes: u64) {
         let name = Path::new("/").join(file.strip_prefix(&self.root).unwrap());
         let request = format!("set_inode_field {} size {bytes}", name.display());
@@ -78,8 +77,8 @@ impl Disk {
         self.mount_again_after(|| run("debugfs", &["-w", "-R", &request, &image]).unwrap());
     }
 
-    /// The device has zeros where this file, which is no longer than a block, goes on from there; the
-    /// system does not know, and has in memory what was written.
+    /// Zeroes `file` on the device from offset `from`, while the page cache keeps what was written. The file must
+    /// fit in one block.
     pub fn lose(&self, file: &Path, from: u64) {
         // Otherwise it would be written once more.
         File::open(file).unwrap().sync_all().unwrap();
@@ -97,7 +96,7 @@ impl Disk {
 
     fn mount_again_after(&self, change: impl FnOnce()) {
         let root = self.root.display().to_string();
-        eventually("the disk is unmounted", PATIENCE, || run("umount", &[&root]));
+        eventually("the disk is unmounted", TIMEOUT, || run("umount", &[&root]));
         // A mount namespace that was made meanwhile has a copy of the mount, which keeps the dead file system alive. The
         // next mount would get that one again. Removing the directory ends all copies (see mount_namespaces(7)).
         std::fs::remove_dir(&self.root).unwrap();
@@ -114,8 +113,8 @@ pub struct Switch {
 }
 
 impl Switch {
-    /// Nothing reaches the disk any more when this returns. What a server is told meanwhile is nothing
-    /// to go by: ext4 was seen to say that it has synced what is gone.
+    /// Cuts the power. Once this returns, nothing more reaches the disk. Syncs during the cut cannot be trusted:
+    /// ext4 has been seen to report success for data that was lost.
     pub fn cut(mut self, how: Cut) {
         let flag = if how == Cut::Hard { b"2\n" } else { b"1\n" };
         self.child.stdin.take().unwrap().write_all(flag).unwrap();
@@ -128,7 +127,7 @@ impl Switch {
 }
 
 impl Drop for Switch {
-    /// It keeps the root of the disk open.
+    /// Kills the helper process, because it keeps the root of the disk open.
     fn drop(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();
@@ -158,7 +157,7 @@ fn run(program: &str, args: &[&str]) -> Result<(), String> {
 
 #[test]
 #[ignore = "needs root and e2fsprogs; run by make test-system"]
-fn what_was_not_synced_is_gone_when_the_power_is_cut() {
+fn power_cut_loses_unsynced_data() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::mount(dir.path());
     for (how, name) in [(Cut::Hard, "a"), (Cut::AfterJournal, "b")] {
@@ -179,7 +178,7 @@ fn what_was_not_synced_is_gone_when_the_power_is_cut() {
 /// Other tests make mount namespaces at any time.
 #[test]
 #[ignore = "needs root and e2fsprogs; run by make test-system"]
-fn the_power_comes_back_although_another_namespace_has_the_disk() {
+fn remount_works_while_other_namespace_holds_disk() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::mount(dir.path());
     let mut command = Command::new("unshare");

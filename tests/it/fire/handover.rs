@@ -1,5 +1,5 @@
-//! Nodes are killed while one of them joins, or is given the writes that it missed: what was
-//! acknowledged by the one that had it is on both of them afterwards.
+//! Kills nodes while one of them joins or catches up on missed writes. Afterwards, both nodes must have every
+//! acknowledged write.
 //!
 //! `LALLY_TEST_HANDOVERS` sets the number of rounds of each kind and policy, `LALLY_TEST_SEED`
 //! repeats their moments.
@@ -16,7 +16,6 @@ use serde_json::json;
 
 use super::super::process::node::{Node, Setup};
 use super::super::process::ring::{wait_equal, wait_joined};
-use super::super::process::turn::Turn;
 use super::campaign::moment_within;
 use super::history::{Ending, History, Order, judge};
 use super::lally::Connection;
@@ -31,12 +30,12 @@ const AWAY: Duration = Duration::from_millis(200);
 /// The latest moment of the kill, after the other node began to listen.
 const LATEST: Duration = Duration::from_millis(500);
 
-/// Why the second node needs something of the first.
+/// Why the second node needs data from the first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// It comes with an empty disk.
+    /// The node joins with an empty disk.
     Join,
-    /// It was away while writes went on.
+    /// The node was down while writes continued.
     Missed,
 }
 
@@ -51,9 +50,8 @@ struct Tally {
 }
 
 #[test]
-#[ignore = "a campaign; run by make kills"]
-fn a_kill_while_a_node_joins_or_is_given_what_it_missed_loses_nothing() {
-    let _alone = Turn::alone();
+#[ignore = "a campaign; run by make verify PARTS=kills"]
+fn kill_during_join_or_catch_up_loses_nothing() {
     let rounds: Option<usize> = from_env("LALLY_TEST_HANDOVERS");
     let mut random = StdRng::seed_from_u64(results::seed());
     let began = Instant::now();
@@ -146,7 +144,7 @@ fn round(
             let mut session = Connection::to(nodes[0].http());
             scope.spawn(move || history.write(&mut session, order, over));
         }
-        // Not waits for facts: the moments are what is random here.
+        // Deliberate sleeps: they pick the random moment of the kill.
         if need == Need::Missed {
             thread::sleep(AWAY);
         }
@@ -172,7 +170,7 @@ fn round(
         tally.lost += judged.lost;
         tally.disorder.extend(judged.disorder);
         let values = found.iter().flatten().flatten().count();
-        let (keys, expected) = (node.holdings().1, (KEYS + values) as u64);
+        let (keys, expected) = (node.holdings().keys, (KEYS + values) as u64);
         if keys != expected {
             tally.disorder.push(format!("{keys} keys instead of {expected}"));
         }

@@ -1,9 +1,8 @@
-//! What clients did with a server, and what may be left of it after a failure.
+//! Records client operations, and checks what a server still holds of them after a failure.
 //!
-//! Each client owns its keys, does one operation after the other, and stops at the first that is
-//! not acknowledged. So whatever a server lost, it must hold what the first so many operations of each
-//! client left: a prefix. And if an operation is left, everything is left that was acknowledged to
-//! anyone before it was sent.
+//! Each client owns its keys, runs one operation at a time, and stops at the first unacknowledged one. So the
+//! server must hold the result of a prefix of each client's operations. If an operation survives, so must every
+//! operation that was acknowledged to any client before it was sent.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,10 +12,10 @@ use super::server::{Outcome, Session, State};
 
 const KEYS: usize = 100;
 
-/// Counts up with every request and every answer of all clients.
+/// A sequence counter shared by all clients. Each request and each reply increments it.
 pub type Order = AtomicU64;
 
-/// Ends the load when dropped, also when a test fails: clients that are not told go on for ever.
+/// Stops the load when dropped, even if the test fails. Otherwise the clients would run forever.
 pub struct Ending<'a>(pub &'a AtomicBool);
 
 impl Drop for Ending<'_> {
@@ -33,21 +32,21 @@ struct Operation {
 }
 
 impl Operation {
-    /// When it was acknowledged, if that was until this moment: what is later is in doubt.
+    /// When the operation was acknowledged, unless that was after `failed`. Later acknowledgements are in doubt.
     fn acknowledged_by(&self, failed: Instant) -> Option<(u64, Instant)> {
         self.acknowledged.filter(|(_, at)| *at <= failed)
     }
 }
 
-/// One client, since the server was looked at last.
+/// The operations of one client since the server's state was last checked.
 pub struct History {
     client: usize,
-    /// What each key held then.
+    /// The state of each key at the last check.
     base: Vec<State>,
     operations: Vec<Operation>,
-    /// Operations before that.
+    /// The number of operations before the last check.
     earlier: usize,
-    /// What the last operation was refused with.
+    /// The error with which the last operation was rejected, if any.
     pub refusal: Option<String>,
 }
 
@@ -57,7 +56,7 @@ impl History {
         Self { client, base, operations: Vec::new(), earlier: 0, refusal: None }
     }
 
-    /// Writes and removes until it is over, or something is not acknowledged.
+    /// Writes and deletes keys until `over` is set or an operation is not acknowledged.
     pub fn write(&mut self, session: &mut dyn Session, order: &Order, over: &AtomicBool) {
         while !over.load(Ordering::Relaxed) {
             let turn = self.earlier + self.operations.len();
@@ -92,7 +91,7 @@ impl History {
         (0..KEYS).map(|key| session.get(&self.name(key))).collect()
     }
 
-    /// Begins anew with what was found.
+    /// Starts a new round with `found` as the initial state.
     pub fn begin_with(&mut self, found: Vec<State>) {
         self.base = found;
         self.earlier += self.operations.len();
@@ -104,7 +103,7 @@ impl History {
         self.operations.iter().filter(|operation| operation.acknowledged.is_some()).count()
     }
 
-    /// The least and the largest number of operations that would leave this; or what is wrong with it.
+    /// The shortest and longest prefix of the operations that results in `found`. Fails if no prefix does.
     fn prefix(&self, found: &[State]) -> Result<(usize, usize), String> {
         let mut state: Vec<&State> = self.base.iter().collect();
         let mut differing = state.iter().zip(found).filter(|(a, b)| **a != *b).count();
@@ -134,20 +133,20 @@ fn brief(state: &State) -> String {
     state.as_ref().map_or_else(|| "nothing".into(), |value| value.chars().take(12).collect())
 }
 
-/// What a failure cost.
+/// The data loss caused by one failure.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Judgement {
-    /// Acknowledged operations that are not there.
+    /// The number of acknowledged operations that were lost.
     pub lost: usize,
-    /// How long before the failure the oldest of them was acknowledged.
+    /// How long before the failure the oldest lost operation was acknowledged.
     pub oldest: Duration,
-    /// And how long before the last that was acknowledged to anybody before the failure.
+    /// The time from the oldest lost acknowledgement to the last acknowledgement before the failure.
     pub span: Duration,
-    /// What is not what a prefix of the operations leaves.
+    /// Descriptions of states that match no prefix of the operations.
     pub disorder: Vec<String>,
 }
 
-/// Compares what was found with what was done before this moment, history by history.
+/// Compares each client's `found` state with its operations up to the time `failed`.
 pub fn judge(histories: &[History], found: &[Vec<State>], failed: Instant) -> Judgement {
     let mut judgement = Judgement::default();
     let all = histories.iter().flat_map(|history| &history.operations);
@@ -191,7 +190,7 @@ pub fn judge(histories: &[History], found: &[Vec<State>], failed: Instant) -> Ju
 mod tests {
     use super::*;
 
-    /// Acknowledges everything, or everything up to some operation.
+    /// A session that acknowledges the given number of operations, then stops replying.
     struct Mock(usize);
 
     impl Session for Mock {
@@ -237,14 +236,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_answered_may_be_there_or_not() {
+    fn unacknowledged_write_may_or_may_not_survive() {
         for found in [[Some("a"), Some("b")], [Some("c"), Some("b")]] {
             assert_eq!(judge_one(&found, Duration::ZERO), Judgement::default());
         }
     }
 
     #[test]
-    fn what_is_lost_is_counted_with_its_age() {
+    fn lost_writes_are_counted_with_their_age() {
         let judgement = judge_one(&[Some("a")], Duration::from_secs(3));
         assert_eq!((judgement.lost, judgement.disorder.len()), (1, 0));
         assert_eq!(judgement.oldest, Duration::from_secs(3));
@@ -256,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_later_is_in_doubt() {
+    fn write_acknowledged_after_failure_may_be_lost() {
         let history = history(&Order::new(0));
         let first = history.operations[0].acknowledged.unwrap().1;
         let failed = first.checked_sub(Duration::from_nanos(1)).unwrap();
@@ -264,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn holes_and_inventions_are_no_prefix() {
+    fn gaps_and_unknown_values_are_not_prefixes() {
         for found in [[None, Some("b")], [Some("c"), None], [Some("a"), Some("z")]] {
             let judgement = judge_one(&found, Duration::ZERO);
             assert_eq!(judgement.disorder.len(), 1, "{found:?}: {judgement:?}");
@@ -272,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_to_one_before_another_began_is_not_lost_alone() {
+    fn losing_earlier_write_of_other_client_is_order_violation() {
         let order = Order::new(0);
         let (first, mut second) = (history(&order), History::new(1));
         second.put(&mut Mock(1), &order, 0, Some("later".to_owned()));
@@ -286,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_round_begins_with_the_data_found() {
+    fn next_round_starts_from_recovered_data() {
         let order = Order::new(0);
         let mut history = history(&order);
         history.begin_with(holds(&[Some("c"), Some("b")]));
@@ -297,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_stop_when_they_get_no_answer() {
+    fn client_stops_when_it_gets_no_reply() {
         let mut history = History::new(0);
         history.write(&mut Mock(250), &Order::new(0), &AtomicBool::new(false));
         assert_eq!((history.acknowledged(), history.operations.len()), (250, 251));

@@ -1,5 +1,5 @@
-//! SIGKILL at random moments under load, twenty times and once more: no acknowledged write is lost,
-//! under any policy, also while the log is compacted.
+//! SIGKILL at random moments under load, 21 times by default. No acknowledged write may be lost under any fsync
+//! policy, even during compaction.
 //!
 //! The seed of the moments is printed; `LALLY_TEST_SEED` repeats it, `LALLY_TEST_KILLS` sets the
 //! number of kills per policy.
@@ -7,15 +7,13 @@
 use std::time::Instant;
 
 use super::super::process::node::Setup;
-use super::super::process::turn::Turn;
 use super::campaign::{Campaign, report, side_by_side};
 use super::server::Kind;
 use crate::results::{self, from_env, say};
 
 #[test]
 #[ignore = "needs the machine for itself; run by make test-system"]
-fn twenty_kills_under_load_lose_no_acknowledged_write() {
-    let _alone = Turn::alone();
+fn kills_under_load_lose_no_acknowledged_write() {
     let (seed, kills) = (results::seed(), from_env("LALLY_TEST_KILLS"));
     let began = Instant::now();
     let tallies = side_by_side(kills.unwrap_or(7), seed, Campaign::kill);
@@ -34,7 +32,7 @@ fn twenty_kills_under_load_lose_no_acknowledged_write() {
 }
 
 #[test]
-fn a_killed_node_is_started_and_killed_again_before_it_is_ready() {
+fn repeated_kills_during_startup_lose_no_data() {
     let mut node = Setup::new().start_ready();
     for i in 0..500 {
         node.client().add(&format!("k{i}"), "v").succeeded();
@@ -44,5 +42,5 @@ fn a_killed_node_is_started_and_killed_again_before_it_is_ready() {
         node.restart();
     }
     node.wait_ready();
-    assert_eq!(node.holdings().1, 500);
+    assert_eq!(node.holdings().keys, 500);
 }

@@ -1,4 +1,4 @@
-//! A node as a server of the harness.
+//! Adapts a Lally node to the harness's `Server` trait.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -46,7 +46,7 @@ impl Server for Lally {
     }
 }
 
-/// A client that asks of one node alone.
+/// An HTTP client that uses a quorum of 1.
 pub struct Connection(Client);
 
 impl Connection {

@@ -1,13 +1,13 @@
 //! The log under fire: kills, and power cuts on a real file system, of Lally and of `redis-server`.
 //!
-//! One harness for both: [`server`] is what it asks of a server (with [`lally`] and [`redis`]),
-//! [`history`] what clients did and what may be left of it, [`disk`] a file system whose power can be
-//! cut, [`ballast`] data that makes snapshots long, [`campaign`] the rounds of load, failure, restart
-//! and comparison, and their table. The campaigns themselves are [`kills`], [`power_cuts`], and [`handover`], which kills nodes while one
-//! of them joins or is given what it missed.
+//! Both use one harness. [`server`] is the interface to a server, implemented by [`lally`] and [`redis`].
+//! [`history`] records client operations and checks what survives. [`disk`] is a file system whose power can be
+//! cut. [`ballast`] is data that makes snapshots long. [`campaign`] runs rounds of load, failure, restart and
+//! comparison. The campaigns are [`kills`], [`power_cuts`] and [`handover`], which kills nodes while one of them
+//! joins or catches up.
 //!
-//! `cargo test` and `make test-system` run a few rounds, beside `redis-server` if that is installed; `make kills` and
-//! `make power-cuts` run many and write results.
+//! `cargo test` and `make test-system` run a few rounds, beside `redis-server` if that is installed; `make verify PARTS=kills` and
+//! `make verify PARTS=power-cuts` run many and write results.
 
 mod ballast;
 mod campaign;

@@ -5,21 +5,20 @@
 
 use std::time::{Duration, Instant};
 
-use super::super::process::turn::Turn;
 use super::campaign::{report, side_by_side};
 use super::disk::Disk;
 use super::lally::Lally;
 use super::server::{Kind, Outcome, Policy, Server};
 use crate::results::{self, from_env, say};
 
-/// How far back `everysec` may fall. That asks more than the node promises, which is that what is lost
-/// was acknowledged within this time: the disk must not hang. The report has both.
+/// The maximum age of a write that `everysec` may lose. The node only promises that all lost writes were
+/// acknowledged within a span of this length, so this check also needs a disk that does not hang. The report
+/// shows both figures.
 const WINDOW: Duration = Duration::from_secs(2);
 
 #[test]
-#[ignore = "a campaign that needs root and e2fsprogs; run by make power-cuts"]
-fn a_power_cut_takes_no_more_than_the_policy_says() {
-    let _alone = Turn::alone();
+#[ignore = "a campaign that needs root and e2fsprogs; run by make verify PARTS=power-cuts"]
+fn power_cut_loses_no_more_than_fsync_policy_allows() {
     let (seed, cuts) = (results::seed(), from_env("LALLY_TEST_CUTS"));
     let began = Instant::now();
     let tallies = side_by_side(cuts.unwrap_or(4), seed, super::campaign::Campaign::cut);
@@ -34,7 +33,7 @@ fn a_power_cut_takes_no_more_than_the_policy_says() {
         let may_lose = match policy {
             Policy::Always => tally.lost == 0,
             Policy::Everysec => tally.oldest <= WINDOW,
-            // A prefix, which disorder is not.
+            // Any prefix is allowed. Other states count as disorder below.
             Policy::Never => true,
         };
         let broken = tally.lost_after_stop + tally.disorder.len() + tally.wrong.len();
@@ -43,11 +42,11 @@ fn a_power_cut_takes_no_more_than_the_policy_says() {
     }
 }
 
-/// Lengths and data go to the device at different times. A power cut left a log shorter than what is
-/// in its last block, and the next one leaves it longer, before what was written since is there.
+/// A file's length and its data reach the device at different times. The first power cut leaves the log shorter
+/// than the data in its last block. The second extends the log before the new data is on the device.
 #[test]
 #[ignore = "needs root and e2fsprogs; run by make test-system"]
-fn what_a_power_cut_took_is_not_back_after_the_next_one() {
+fn lost_record_does_not_reappear_after_second_power_cut() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::mount(dir.path());
     let data = disk.root.join("data");
@@ -79,11 +78,11 @@ fn what_a_power_cut_took_is_not_back_after_the_next_one() {
     assert_eq!(holds(&mut server), [true, false], "what was lost is back");
 }
 
-/// A sync that fails may leave pages in memory that are not on the device and pass for written: they read
-/// well until the next boot. Whoever serves them, and appends behind them, loses both then.
+/// A failed sync can leave pages in the cache that are marked clean but are not on the device. They read fine
+/// until the next boot. A node that served them and appended after them would then lose both.
 #[test]
 #[ignore = "needs root and e2fsprogs; run by make test-system"]
-fn a_start_believes_the_device_and_not_the_memory_of_the_system() {
+fn startup_reads_log_from_device_not_page_cache() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::mount(dir.path());
     let data = disk.root.join("data");

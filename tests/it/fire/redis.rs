@@ -1,4 +1,4 @@
-//! `redis-server` with an append-only file, as a server of the harness.
+//! Adapts `redis-server` with an append-only file to the harness's `Server` trait.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -11,24 +11,24 @@ use std::time::Duration;
 use tempfile::NamedTempFile;
 
 use super::super::process::node::{free_port, signal};
-use super::super::process::wait::{PATIENCE, eventually, look_until};
+use super::super::process::wait::{TIMEOUT, eventually, look_until};
 use super::server::{Outcome, Policy, Server, Session, State};
 
-/// Longer than any command may take.
+/// The connect and read timeout. Longer than any command may take.
 const SILENCE: Duration = Duration::from_secs(20);
 
-/// Ended when dropped.
+/// A `redis-server` process, which is killed on drop.
 pub struct Redis {
     child: Child,
     addr: SocketAddr,
     data: PathBuf,
     policy: Policy,
-    /// What it says. Not beside its data, which may be cut off.
+    /// The server's output. It is kept off the data disk, whose power may be cut.
     log: NamedTempFile,
 }
 
 impl Redis {
-    /// Its version, if it is installed.
+    /// The version of `redis-server`, or `None` if it is not installed.
     pub fn version() -> Option<String> {
         let output = Command::new("redis-server").arg("--version").output().ok();
         let Some(output) = output else {
@@ -40,7 +40,7 @@ impl Redis {
         Some(version.unwrap_or("of an unknown version").to_owned())
     }
 
-    /// Starts one on this directory, which may be absent, and waits until it serves.
+    /// Starts `redis-server` on `data`, which is created if missing, and waits until it is ready.
     pub fn start(data: &Path, policy: Policy) -> Result<Self, String> {
         fs::create_dir_all(data).unwrap();
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
@@ -62,7 +62,7 @@ impl Redis {
     }
 
     fn wait_ready(&mut self) -> Result<(), String> {
-        look_until(10 * PATIENCE, || match Connection::to(self.addr).command(&["PING"]) {
+        look_until(10 * TIMEOUT, || match Connection::to(self.addr).command(&["PING"]) {
             Ok(Answer::Line(line)) if line == "+PONG" => Ok(Ok(())),
             other => match self.child.try_wait().unwrap() {
                 Some(status) => Ok(Err(format!("it ended with {status}: {}", self.last_words()))),
@@ -72,7 +72,7 @@ impl Redis {
     }
 }
 
-/// A new process, which says what it has to say in this file.
+/// Spawns `redis-server` with its output redirected to `log`.
 fn spawn(data: &Path, addr: SocketAddr, policy: Policy, log: File) -> Child {
     let port = addr.port().to_string();
     let policy = if policy == Policy::Never { "no".to_owned() } else { policy.to_string() };
@@ -99,7 +99,7 @@ impl Server for Redis {
 
     fn stop(&mut self) -> Result<(), String> {
         signal(&self.child, "TERM");
-        let status = eventually("redis-server ends", PATIENCE, || {
+        let status = eventually("redis-server ends", TIMEOUT, || {
             self.child.try_wait().unwrap().ok_or("it runs")
         });
         if status.success() { Ok(()) } else { Err(format!("it ended with {status}")) }
@@ -120,10 +120,10 @@ impl Drop for Redis {
     }
 }
 
-/// An answer in the protocol of Redis, as far as it is needed.
+/// A RESP reply. Only the types that the harness needs are covered.
 #[derive(Debug, PartialEq, Eq)]
 enum Answer {
-    /// A status, an error or a number, with its sign.
+    /// A status, error or integer reply, including its type prefix.
     Line(String),
     Bulk(Option<String>),
 }
@@ -165,9 +165,9 @@ impl Connection {
         }
     }
 
-    /// Waits until the file is not being rewritten; what came of it if that does not end well.
+    /// Waits until no AOF rewrite is running. Returns an outcome only if the wait fails.
     fn not_rewritten(&mut self) -> Option<Outcome> {
-        let done = look_until(10 * PATIENCE, || match self.is_rewriting() {
+        let done = look_until(10 * TIMEOUT, || match self.is_rewriting() {
             Ok(true) => Err("it is being rewritten"),
             Ok(false) => Ok(true),
             Err(_) => Ok(false),
@@ -234,7 +234,7 @@ impl Session for Connection {
 }
 
 #[test]
-fn answers_are_read() {
+fn resp_replies_are_parsed() {
     let mut wire: &[u8] = b"+OK\r\n$3\r\na\r\n\r\n$-1\r\n-ERR no\r\n:1\r\n$9\r\nha";
     let line = |text: &str| Answer::Line(text.to_owned());
     assert_eq!(answer(&mut wire).unwrap(), line("+OK"));

@@ -1,4 +1,4 @@
-//! What the harness asks of a server that keeps a log.
+//! The interface between the harness and a server under test.
 
 use std::fmt::{self, Display};
 use std::path::Path;
@@ -9,7 +9,7 @@ use super::redis::Redis;
 /// What a key holds: `None` is absent.
 pub type State = Option<String>;
 
-/// When what was acknowledged must be on the disk.
+/// The fsync policy: when acknowledged writes must be on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
     Always,
@@ -31,7 +31,7 @@ impl Display for Policy {
     }
 }
 
-/// Which server.
+/// The server implementation under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Lally,
@@ -39,7 +39,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Starts one on this directory, which may be absent.
+    /// Starts a server of this kind on the directory `data`, which need not exist.
     pub fn start(self, data: &Path, policy: Policy) -> Result<Box<dyn Server>, String> {
         Ok(match self {
             Self::Lally => Box::new(Lally::start(data, policy)?),
@@ -59,24 +59,24 @@ impl Display for Kind {
 
 /// A server process and its data.
 pub trait Server {
-    /// Another client's connection.
+    /// Opens a new client session.
     fn session(&self) -> Box<dyn Session>;
 
-    /// SIGKILL, if it has not ended by itself, and waits until it is gone.
+    /// Sends SIGKILL unless the server has exited, and waits for it to exit.
     fn kill(&mut self);
 
-    /// SIGTERM; an error if it does not end well.
+    /// Sends SIGTERM. Fails unless the server exits cleanly.
     fn stop(&mut self) -> Result<(), String>;
 
-    /// Starts it on its data again and waits until it serves; an error if it will not.
+    /// Restarts the server on its data and waits until it is ready. Fails if it does not start.
     fn restart(&mut self) -> Result<(), String>;
 }
 
-/// What an operation came to.
+/// The result of one client operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     Acknowledged,
-    /// Answered otherwise: it may have been done or not.
+    /// The server replied with an error. The operation may or may not have taken effect.
     Refused(String),
     /// No answer.
     Silence,
@@ -90,6 +90,6 @@ pub trait Session: Send {
     /// What a key holds; panics if there is no answer.
     fn get(&mut self, key: &str) -> State;
 
-    /// Has the log compacted, and waits for it.
+    /// Compacts the log and waits until that is done.
     fn compact(&mut self) -> Outcome;
 }

@@ -1,9 +1,9 @@
-//! System clocks that are wrong: nothing is refused or lost for it, and no member is left out.
+//! Wrong system clocks cause no rejected requests, no lost writes and no excluded nodes.
 
 use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
-use lally::domain::{MemberState, Timestamp};
+use lally::domain::{NodeState, Timestamp};
 use lally::ports::Verdict;
 
 use super::nodes::{Disk, EPOCH, Running, equal, eventually, three};
@@ -15,25 +15,25 @@ const YEAR: i64 = 365 * 24 * HOUR;
 /// How far the node clocks may be off the right time.
 const NEAR: Duration = Duration::from_secs(1);
 
-/// What this node found of the others' system clocks.
+/// The offsets of the peers' system clocks as measured by `node`, in milliseconds.
 fn offsets(node: &Running) -> Vec<Option<i64>> {
-    node.client().cluster().members.iter().map(|member| member.clock_offset_ms).collect()
+    node.client().cluster().nodes.iter().map(|peer| peer.clock_offset_ms).collect()
 }
 
-/// How far the clock that a node stamps by is off the right time.
+/// How far the node's timestamp clock is from the true time.
 fn off(node: &Running) -> Duration {
     let (shown, right) = (node.node.replica_api().clocks().node, node.clock.right());
     Duration::from_nanos(shown.nanos_after(right).max(right.nanos_after(shown)))
 }
 
-/// Waits until each of two sees the other.
+/// Waits until both nodes see each other as alive.
 async fn are_two(one: &Running, two: &Running) {
-    let sees = |node: &Running| node.states() == [MemberState::Alive];
+    let sees = |node: &Running| node.states() == [NodeState::Alive];
     eventually("they are two", || sees(one) && sees(two)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_system_clock_jumps_goes_by_the_time_of_its_cluster() {
+async fn node_follows_cluster_time_when_its_system_clock_jumps() {
     let network = MemoryNetwork::new();
     let (_disks, [one, two, three]) = three(&network).await;
     for (n, ahead_ns) in [HOUR, -HOUR, 30 * 24 * HOUR, 400_000_000].into_iter().enumerate() {
@@ -59,9 +59,9 @@ async fn a_node_whose_system_clock_jumps_goes_by_the_time_of_its_cluster() {
     equal(&[&one, &two, &three]).await;
 }
 
-/// It wrote while it was cut off, at a time that will come in an hour.
+/// The node writes while it is partitioned and its clock is an hour ahead.
 #[tokio::test(start_paused = true)]
-async fn what_a_lone_node_stamped_ahead_gets_the_right_time_once_it_meets_its_cluster() {
+async fn future_timestamps_of_isolated_node_are_corrected_on_reconnect() {
     let network = MemoryNetwork::new();
     let (mut disks, [one, two, three]) = three(&network).await;
     one.add("k", "old", "all").await.unwrap();
@@ -96,7 +96,7 @@ async fn what_a_lone_node_stamped_ahead_gets_the_right_time_once_it_meets_its_cl
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_ran_with_a_wrong_clock_gets_a_second_member() {
+async fn second_node_can_join_node_that_had_wrong_clock() {
     for (wrong, restarts) in [(YEAR, true), (YEAR, false), (-YEAR, true), (-YEAR, false)] {
         let network = MemoryNetwork::new();
         let (mut first, second) = (Disk::new(1), Disk::new(2));
@@ -126,9 +126,9 @@ async fn a_node_that_ran_with_a_wrong_clock_gets_a_second_member() {
     }
 }
 
-/// The first member is a year ahead, and still is when the others come: they go by its time.
+/// The first node is a year ahead when the others join, so they adopt its time.
 #[tokio::test(start_paused = true)]
-async fn a_cluster_whose_first_member_is_wrong_works_all_the_same() {
+async fn cluster_works_when_first_node_has_wrong_clock() {
     let network = MemoryNetwork::new();
     let (mut first, second, third) = (Disk::new(1), Disk::new(2), Disk::new(3));
     first.wall = EPOCH + YEAR.unsigned_abs();
@@ -148,7 +148,7 @@ async fn a_cluster_whose_first_member_is_wrong_works_all_the_same() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_that_started_too_early_follows_the_right_time_without_a_refusal() {
+async fn cluster_with_late_clocks_catches_up_without_rejecting_writes() {
     let network = MemoryNetwork::new();
     let mut disks = [Disk::new(1), Disk::new(2), Disk::new(3)];
     for disk in &mut disks {

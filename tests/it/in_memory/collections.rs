@@ -1,9 +1,9 @@
-//! Maps, sets and counters on nodes that were cut off or had a wrong clock.
+//! Hashes, sets and counters on nodes that were partitioned or had a wrong clock.
 
 use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
-use lally::domain::{Key, Liveness, MemberState, Value};
+use lally::domain::{Key, Liveness, NodeState, Value};
 use lally::ports::ExpiryCondition;
 
 use super::nodes::{Disk, EPOCH, Running, equal, eventually, named, three, with_quorum};
@@ -21,7 +21,7 @@ pub async fn believe(node: &Running, others: &[&Running], liveness: Liveness) {
     for other in others {
         node.believe(other, liveness);
     }
-    let state = if liveness == Liveness::Alive { MemberState::Alive } else { MemberState::Down };
+    let state = if liveness == Liveness::Alive { NodeState::Alive } else { NodeState::Down };
     let sees_them = || node.states().iter().filter(|seen| **seen == state).count() >= others.len();
     eventually("it is known", sees_them).await;
 }
@@ -36,7 +36,7 @@ fn reads(node: &Running, key: &Key) -> Option<Value> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_key_cannot_be_extended_through_a_node_that_has_missed_the_removal() {
+async fn expire_through_stale_node_does_not_revive_deleted_key() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
@@ -51,7 +51,7 @@ async fn a_removed_key_cannot_be_extended_through_a_node_that_has_missed_the_rem
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_clock_that_was_ahead_loses_no_increment_and_brings_nothing_back() {
+async fn fast_clock_loses_no_increment_and_revives_no_key() {
     let network = MemoryNetwork::new();
     let (mut disks, [one, two, three]) = three(&network).await;
     assert_eq!(increment(&three, "all").await, Some(1));
@@ -87,7 +87,7 @@ async fn a_clock_that_was_ahead_loses_no_increment_and_brings_nothing_back() {
     }
 }
 
-/// Starts a node without other members.
+/// Starts a single node without peers.
 async fn alone(network: &MemoryNetwork) -> (Disk, Running) {
     let disk = Disk::new(1);
     let node = disk.start(network, &[]).await;
@@ -113,8 +113,8 @@ async fn expire(node: &Running, key: &str, ttl: Duration) {
 
 /// There are so many entries that keys and their members are corrected in different steps.
 #[tokio::test(start_paused = true)]
-#[ignore = "writes very many sets; run by make test-long"]
-async fn many_sets_keep_their_members_or_stay_expired_when_the_clock_is_set_back() {
+#[ignore = "writes very many sets; run by make verify PARTS=long"]
+async fn sets_keep_members_or_stay_expired_when_clock_is_set_back() {
     let (_disk, node) = alone(&MemoryNetwork::new()).await;
     set_ahead(&node, HOUR).await;
     let mut members = Vec::new();
@@ -137,7 +137,7 @@ async fn many_sets_keep_their_members_or_stay_expired_when_the_clock_is_set_back
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_clock_that_jumped_ahead_twice_loses_no_write() {
+async fn clock_jumping_ahead_twice_loses_no_write() {
     let (_disk, node) = alone(&MemoryNetwork::new()).await;
     tokio::time::sleep(2 * HOUR).await;
     node.remove("set", "1").await.unwrap();
@@ -149,7 +149,7 @@ async fn a_clock_that_jumped_ahead_twice_loses_no_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_that_expired_between_two_jumps_of_the_clock_keeps_its_lives_apart() {
+async fn key_expired_between_clock_jumps_keeps_incarnations_separate() {
     let network = MemoryNetwork::new();
     let (disk, node) = alone(&network).await;
     node.add("k", "v", "1").await.unwrap();
@@ -181,7 +181,7 @@ async fn a_key_that_expired_between_two_jumps_of_the_clock_keeps_its_lives_apart
 
 /// The right time has passed the earlier timestamps of the wrong clock, so only the later ones are corrected.
 #[tokio::test(start_paused = true)]
-async fn a_clock_that_was_ahead_for_longer_than_its_error_loses_no_write() {
+async fn clock_ahead_for_longer_than_its_offset_loses_no_write() {
     let (_disk, node) = alone(&MemoryNetwork::new()).await;
     let (client, options) = (node.client(), with_quorum("1"));
     let field = named("map").with_member("field").unwrap();

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::nodes::{EPOCH, equal, eventually, named, three};
 
 #[tokio::test(start_paused = true)]
-async fn a_write_through_any_node_reaches_every_node() {
+async fn write_through_any_node_reaches_every_node() {
     let network = MemoryNetwork::new();
     let (_disks, nodes) = three(&network).await;
     for (i, node) in nodes.iter().enumerate() {
@@ -21,7 +21,7 @@ async fn a_write_through_any_node_reaches_every_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_was_down_gets_the_writes_and_removals_it_missed() {
+async fn returning_node_gets_missed_writes_and_deletes() {
     let network = MemoryNetwork::new();
     let (_disks, [one, two, three]) = three(&network).await;
     one.add("gone", "v", "all").await.unwrap();
@@ -43,12 +43,12 @@ async fn a_member_that_was_down_gets_the_writes_and_removals_it_missed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_cut_off_unnoticed_gets_its_hints_when_the_network_heals() {
+async fn hints_are_delivered_after_undetected_partition_heals() {
     let network = MemoryNetwork::new();
     let (_disks, [one, two, three]) = three(&network).await;
     network.cut_off("node-3:1");
     one.add("k", "v", "2").await.unwrap();
-    let hinted = || one.client().cluster().members.iter().any(|member| member.hints == 1);
+    let hinted = || one.client().cluster().nodes.iter().any(|node| node.hints == 1);
     eventually("the write became a hint", hinted).await;
     network.heal();
     equal(&[&one, &two, &three]).await;
@@ -56,7 +56,7 @@ async fn a_member_cut_off_unnoticed_gets_its_hints_when_the_network_heals() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_coordinator_did_not_deliver_before_it_crashed_is_found_by_comparison() {
+async fn anti_entropy_spreads_write_of_crashed_coordinator() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     network.cut_off("node-1:1");
@@ -70,7 +70,7 @@ async fn what_a_coordinator_did_not_deliver_before_it_crashed_is_found_by_compar
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removal_that_only_one_member_logged_is_everywhere_once_it_is_back() {
+async fn delete_logged_by_one_node_spreads_when_it_restarts() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
@@ -87,7 +87,7 @@ async fn a_removal_that_only_one_member_logged_is_everywhere_once_it_is_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_key_stays_removed_after_the_member_that_missed_it_and_then_all_restart() {
+async fn missed_delete_survives_node_and_cluster_restarts() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
@@ -111,7 +111,7 @@ async fn a_removed_key_stays_removed_after_the_member_that_missed_it_and_then_al
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_sides_of_a_partition_keep_serving_and_are_equal_after_it() {
+async fn both_sides_of_network_partition_serve_and_then_converge() {
     let network = MemoryNetwork::new();
     let (_disks, [one, two, three]) = three(&network).await;
     network.cut_off("node-3:1");
@@ -142,18 +142,18 @@ async fn both_sides_of_a_partition_keep_serving_and_are_equal_after_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_equal_members_say_that_they_are_in_sync() {
+async fn idle_converged_nodes_report_in_sync() {
     let network = MemoryNetwork::new();
     let (_disks, nodes) = three(&network).await;
     nodes[0].add("k", "v", "all").await.unwrap();
     for node in &nodes {
-        let in_sync = || node.client().cluster().members.iter().all(|member| member.in_sync);
+        let in_sync = || node.client().cluster().nodes.iter().all(|peer| peer.in_sync);
         eventually("all in sync", in_sync).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_values_of_one_version_settle_on_the_same_everywhere() {
+async fn different_values_with_same_version_converge() {
     let network = MemoryNetwork::new();
     let (_disks, [one, two, three]) = three(&network).await;
     // As two processes on copies of one data directory would stamp them.
@@ -164,7 +164,7 @@ async fn two_values_of_one_version_settle_on_the_same_everywhere() {
         assert!(replies.iter().all(Result::is_ok));
     }
     assert_ne!(one.digest(), two.digest());
-    // No write told anybody: the regular comparisons have to meet.
+    // No write triggered replication, so periodic anti-entropy has to find the difference.
     tokio::time::sleep(Duration::from_secs(180)).await;
     equal(&[&one, &two, &three]).await;
     for node in [&one, &two, &three] {

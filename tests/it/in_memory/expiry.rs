@@ -1,4 +1,4 @@
-//! Keys that expire, where members missed an extension or had a wrong clock.
+//! Key expiry when nodes missed an extension or had a wrong clock.
 
 use std::time::Duration;
 
@@ -23,13 +23,13 @@ async fn expire(node: &Running, key: &str, ttl: Option<Duration>, quorum: &str) 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_value_that_was_freed_too_early_comes_back_however_old_it_is() {
+async fn prematurely_freed_value_is_restored_despite_gc_watermark() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     add(&one, "k", Duration::from_secs(500), "all").await;
     one.add("removed", "v", "all").await.unwrap();
     one.remove("removed", "all").await.unwrap();
-    // From now on, nobody accepts unknown entries as old as that of the key.
+    // From now on, no node accepts unknown entries as old as that of the key.
     forgotten(&[&one, &two, &three]).await;
     network.cut_off(&disks[2].addr);
     expire(&one, "k", Some(Duration::from_secs(5_000)), "2").await;
@@ -44,9 +44,9 @@ async fn a_value_that_was_freed_too_early_comes_back_however_old_it_is() {
     equal(&[&one, &two, &three]).await;
 }
 
-/// It wrote while it was cut off, at a time that will come in an hour.
+/// The node writes while it is partitioned and its clock is an hour ahead.
 #[tokio::test(start_paused = true)]
-async fn a_key_lives_as_long_as_it_should_although_the_clock_was_ahead() {
+async fn ttl_set_under_fast_clock_is_correct_after_reconnect() {
     const HOUR: Duration = Duration::from_secs(3_600);
     let network = MemoryNetwork::new();
     let (mut disks, [one, two, three]) = three_with_clocks(&network).await;
@@ -71,9 +71,9 @@ async fn a_key_lives_as_long_as_it_should_although_the_clock_was_ahead() {
     }
 }
 
-/// The others have forgotten the lifetime that made it persistent, and a freed value has the fingerprint of the value.
+/// The peers have dropped the expiry entry that made the key persistent, and a freed value keeps its fingerprint.
 #[tokio::test(start_paused = true)]
-async fn a_member_that_was_given_up_gets_back_a_key_that_was_made_persistent() {
+async fn full_resync_restores_key_that_was_made_persistent() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     for key in ["k", "removed"] {

@@ -1,5 +1,5 @@
-//! The fence while things happen: two members propose at once, one does not take a proposal, a node
-//! joins in the middle of one.
+//! GC watermark proposals under stress: two nodes propose at once, a node rejects a proposal, or a node joins
+//! during one.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,8 +8,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use lally::adapters::memory::MemoryNetwork;
 use lally::domain::{
-    BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, Liveness, MemberState,
-    NodeId, ReadTarget, Summary, Timestamp, TraceContext,
+    BucketSet, ClockReading, Digest, DigestLevel, Key, KeyState, KeyedEntry, Liveness, NodeId,
+    NodeState, ReadTarget, Summary, Timestamp, TraceContext,
 };
 use lally::ports::{
     Announcement, ApplyContext, ApplyError, Caller, Certification, Clock, EntryStream,
@@ -19,12 +19,12 @@ use lally::ports::{
 use super::nodes::{Disk, Running, equal, eventually, named, three_on};
 
 const GRACE: Duration = Duration::from_secs(60);
-/// Shortly before a removal may be forgotten.
+/// Slightly less than the grace period, after which a tombstone may be collected.
 const NEARLY_GRACE: Duration = Duration::from_secs(54);
 
 const MAX_ABSENCE: Duration = Duration::from_secs(600);
 
-/// How long a member may be behind the others before it joins again.
+/// How long a node may be behind the others before it joins again.
 const BEHIND_FOR: Duration = Duration::from_secs(30);
 
 async fn three(network: &MemoryNetwork) -> ([Disk; 3], [Running; 3]) {
@@ -36,26 +36,26 @@ fn forgot(node: &Running) -> bool {
     node.store.stats().tombstones == 0
 }
 
-fn horizon(node: &Running) -> Option<Timestamp> {
-    node.client().cluster().horizon
+fn gc_watermark(node: &Running) -> Option<Timestamp> {
+    node.client().cluster().gc_watermark
 }
 
 fn generation(node: &Running) -> u64 {
-    node.client().cluster().node.member.generation
+    node.client().cluster().node.node.generation
 }
 
-/// Stands before a node and sees who is to be fenced.
+/// A proxy in front of a node that records GC watermark proposals, and can delay or reject them.
 struct Gate {
     inner: Arc<dyn ReplicaApi>,
     asked: Mutex<Vec<Certification>>,
-    /// Whether it keeps proposals from the node, and says no for it.
+    /// Whether proposals are rejected instead of passed to the node.
     refuses: AtomicBool,
-    /// How long it keeps them first, in seconds.
+    /// How long each proposal is delayed, in seconds.
     keeps: AtomicU64,
 }
 
 impl Gate {
-    /// A gate before this node, from now on.
+    /// Installs a gate in front of `node`.
     fn before(network: &MemoryNetwork, disk: &Disk, node: &Running) -> Arc<Self> {
         let gate = Arc::new(Self {
             inner: node.node.replica_api(),
@@ -63,7 +63,7 @@ impl Gate {
             refuses: AtomicBool::new(false),
             keeps: AtomicU64::new(0),
         });
-        let id = node.client().cluster().node.member.id;
+        let id = node.client().cluster().node.node.id;
         network.attach(&disk.addr, id, "lally", Arc::clone(&gate) as _);
         gate
     }
@@ -146,7 +146,7 @@ impl ReplicaApi for Gate {
     }
 }
 
-/// Waits until nobody remembers a removed key, and all hold the same.
+/// Waits until all nodes have collected their tombstones and hold the same data.
 async fn forgotten(nodes: &[&Running]) {
     for _ in 0..30 {
         tokio::time::sleep(GRACE / 6).await;
@@ -158,7 +158,7 @@ async fn forgotten(nodes: &[&Running]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_members_that_propose_at_once_do_no_harm() {
+async fn concurrent_gc_watermark_proposals_are_harmless() {
     let network = MemoryNetwork::new();
     let (disks, nodes) = three(&network).await;
     let [one, two, three] = &nodes;
@@ -195,7 +195,7 @@ async fn two_members_that_propose_at_once_do_no_harm() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_does_not_take_a_proposal_is_asked_again() {
+async fn rejected_gc_watermark_proposal_is_retried() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     let gate = Gate::before(&network, &disks[2], &three);
@@ -204,21 +204,21 @@ async fn a_member_that_does_not_take_a_proposal_is_asked_again() {
     tokio::time::sleep(NEARLY_GRACE).await;
     gate.refuses.store(true, Ordering::SeqCst);
     eventually("two of three forget", || forgot(&one) && forgot(&two)).await;
-    assert!(!forgot(&three) && horizon(&three) < horizon(&one));
+    assert!(!forgot(&three) && gc_watermark(&three) < gc_watermark(&one));
     let asked = gate.asked();
     gate.refuses.store(false, Ordering::SeqCst);
     eventually("the third forgets, too", || forgot(&three)).await;
     assert!(gate.asked() > asked);
     assert_eq!(
-        (generation(&three), horizon(&three)),
-        (1, horizon(&one)),
+        (generation(&three), gc_watermark(&three)),
+        (1, gc_watermark(&one)),
         "it has not joined again"
     );
     equal(&[&one, &two, &three]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_is_behind_for_half_a_minute_joins_again_and_loses_nothing() {
+async fn node_behind_gc_watermark_for_30s_rejoins_without_loss() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     let gate = Gate::before(&network, &disks[2], &three);
@@ -226,8 +226,8 @@ async fn a_member_that_is_behind_for_half_a_minute_joins_again_and_loses_nothing
     two.remove("k", "all").await.unwrap();
     tokio::time::sleep(NEARLY_GRACE).await;
     gate.refuses.store(true, Ordering::SeqCst);
-    eventually("the third is behind", || horizon(&one) > horizon(&three)).await;
-    let horizon_of_two = horizon(&one);
+    eventually("the third is behind", || gc_watermark(&one) > gc_watermark(&three)).await;
+    let gc_watermark_of_two = gc_watermark(&one);
     for i in 0..25 {
         for node in [&one, &two, &three] {
             let id = generation(node);
@@ -238,8 +238,8 @@ async fn a_member_that_is_behind_for_half_a_minute_joins_again_and_loses_nothing
     }
     eventually("it joins again", || generation(&three) == 2).await;
     three.ready().await;
-    eventually("it counts", || one.states() == [MemberState::Alive; 2]).await;
-    assert!(forgot(&three) && horizon(&three) >= horizon_of_two);
+    eventually("it counts", || one.states() == [NodeState::Alive; 2]).await;
+    assert!(forgot(&three) && gc_watermark(&three) >= gc_watermark_of_two);
     equal(&[&one, &two, &three]).await;
     assert!((0..25).all(|i| three.own(&format!("meanwhile-{i}-1")).is_some()));
     assert!(three.quarantine.kept().is_empty());
@@ -249,9 +249,9 @@ async fn a_member_that_is_behind_for_half_a_minute_joins_again_and_loses_nothing
     assert_eq!((generation(&one), generation(&two), generation(&three)), (1, 1, 2));
 }
 
-/// The proposal is taken by one, not answered by another, and the proposer waits for that.
+/// One peer accepts the proposal, the other does not reply, and the proposer is still waiting.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_joins_in_the_middle_of_a_proposal_brings_no_removed_key_back() {
+async fn node_joining_during_proposal_revives_no_deleted_key() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     let gate = Gate::before(&network, &disks[2], &three);
@@ -267,7 +267,7 @@ async fn a_node_that_joins_in_the_middle_of_a_proposal_brings_no_removed_key_bac
     four.ready().await;
     gate.keeps.store(0, Ordering::SeqCst);
     for node in [&one, &two, &three, &four] {
-        eventually("all count", || node.states() == [MemberState::Alive; 3]).await;
+        eventually("all count", || node.states() == [NodeState::Alive; 3]).await;
     }
     forgotten(&[&one, &two, &three, &four]).await;
     for node in [&one, &two, &three, &four] {
@@ -281,7 +281,7 @@ async fn a_node_that_joins_in_the_middle_of_a_proposal_brings_no_removed_key_bac
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_forgotten_while_a_node_joins_and_then_by_it_as_well() {
+async fn tombstone_gc_waits_for_joining_node() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     let value = "v".repeat(300_000);
@@ -292,7 +292,7 @@ async fn nothing_is_forgotten_while_a_node_joins_and_then_by_it_as_well() {
     network.slow_streams(Duration::from_millis(1_900));
     // It joins for longer than the grace.
     let four = Disk::forgetful(4, GRACE, MAX_ABSENCE).start(&network, &[&disks[0]]).await;
-    eventually("it joins", || one.states().contains(&MemberState::Joining)).await;
+    eventually("it joins", || one.states().contains(&NodeState::Joining)).await;
     two.remove("k", "all").await.unwrap();
     tokio::time::sleep(GRACE + Duration::from_secs(10)).await;
     assert!(four.client().readiness().is_err(), "it joins no more");
@@ -303,15 +303,15 @@ async fn nothing_is_forgotten_while_a_node_joins_and_then_by_it_as_well() {
     assert_eq!((four.own("k"), four.own("key-0").is_some()), (None, true));
 }
 
-/// Clocks of tests begin when their nodes do: has this one say what another says.
+/// Sets the clock of `node` to that of `other`. Needed because a test clock starts when its node does.
 fn set_clock(node: &Running, other: &Running) {
     let ahead = other.clock.now().nanos_after(node.clock.now());
     node.clock.set_ahead(i64::try_from(ahead).unwrap());
 }
 
-/// A horizon says something of the cluster whose members were compared, and of no other.
+/// A GC watermark is valid only for the cluster whose nodes were compared.
 #[tokio::test(start_paused = true)]
-async fn a_horizon_of_a_node_founded_apart_costs_the_cluster_it_meets_nothing() {
+async fn gc_watermark_of_separate_node_loses_no_data_when_clusters_merge() {
     let network = MemoryNetwork::new();
     let (disks, nodes) = three(&network).await;
     let apart = Disk::forgetful(9, GRACE, MAX_ABSENCE);
@@ -324,7 +324,7 @@ async fn a_horizon_of_a_node_founded_apart_costs_the_cluster_it_meets_nothing() 
     let reached = lone.node.replica_api().clocks().node;
     tokio::time::sleep(GRACE).await;
     let (generation, age) = (generation(&lone), Duration::ZERO);
-    let certification = Certification { horizon: reached, generation, age };
+    let certification = Certification { gc_watermark: reached, generation, age };
     lone.node.replica_api().fence(certification).await.unwrap();
     // A newcomer is told of both.
     let fifth = Disk::forgetful(5, GRACE, MAX_ABSENCE);
@@ -332,7 +332,7 @@ async fn a_horizon_of_a_node_founded_apart_costs_the_cluster_it_meets_nothing() 
     set_clock(&newcomer, &nodes[0]);
     newcomer.ready().await;
     for node in nodes.iter().chain([&lone, &newcomer]) {
-        eventually("they are five", || node.states() == [MemberState::Alive; 4]).await;
+        eventually("they are five", || node.states() == [NodeState::Alive; 4]).await;
     }
     let together = async |lone: &Running| {
         equal(&[&nodes[0], &nodes[1], &nodes[2], lone, &newcomer]).await;
@@ -340,12 +340,16 @@ async fn a_horizon_of_a_node_founded_apart_costs_the_cluster_it_meets_nothing() 
             for name in ["a", "b", "c", "of-the-lone"] {
                 assert_eq!(node.own(name).as_deref(), Some("v"));
             }
-            let me = node.client().cluster().node.member;
-            assert_eq!((node.client().stats().quarantined, horizon(node)), (0, None), "{me:?}");
+            let me = node.client().cluster().node.node;
+            assert_eq!(
+                (node.client().stats().quarantined, gc_watermark(node)),
+                (0, None),
+                "{me:?}"
+            );
         }
     };
     together(&lone).await;
-    // What the lone node was certified for is taken back for good.
+    // The lone node's GC watermark stays withdrawn after a restart.
     lone.crash(&network);
     let lone = apart.start(&network, &[]).await;
     set_clock(&lone, &nodes[0]);
@@ -354,15 +358,15 @@ async fn a_horizon_of_a_node_founded_apart_costs_the_cluster_it_meets_nothing() 
     together(&lone).await;
 }
 
-/// Likewise one that is stopped, or dies, and is then started with the address of the other cluster.
+/// A node that founded its own cluster stops or crashes, then restarts with a seed from another cluster.
 #[tokio::test(start_paused = true)]
-async fn a_node_founded_apart_that_is_told_of_a_cluster_gives_its_horizon_up() {
+async fn separate_node_drops_its_gc_watermark_when_seeded_into_cluster() {
     for dies in [false, true] {
-        told_of_a_cluster(dies).await;
+        learns_of_a_cluster(dies).await;
     }
 }
 
-async fn told_of_a_cluster(dies: bool) {
+async fn learns_of_a_cluster(dies: bool) {
     let network = MemoryNetwork::new();
     let (disks, nodes) = three(&network).await;
     let apart = Disk::forgetful(9, GRACE, MAX_ABSENCE);
@@ -373,7 +377,7 @@ async fn told_of_a_cluster(dies: bool) {
     let reached = lone.node.replica_api().clocks().node;
     tokio::time::sleep(GRACE).await;
     let (generation, age) = (generation(&lone), Duration::ZERO);
-    let certification = Certification { horizon: reached, generation, age };
+    let certification = Certification { gc_watermark: reached, generation, age };
     lone.node.replica_api().fence(certification).await.unwrap();
     if dies {
         lone.crash(&network);
@@ -388,6 +392,6 @@ async fn told_of_a_cluster(dies: bool) {
         for name in ["a", "of-the-lone"] {
             assert_eq!(node.own(name).as_deref(), Some("v"));
         }
-        assert_eq!((node.client().stats().quarantined, horizon(node)), (0, None));
+        assert_eq!((node.client().stats().quarantined, gc_watermark(node)), (0, None));
     }
 }

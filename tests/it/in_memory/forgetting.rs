@@ -1,9 +1,9 @@
-//! Removed keys are forgotten once everybody has them removed, and stay away.
+//! Tombstones are garbage-collected once all nodes have them, and the deleted keys stay deleted.
 
 use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
-use lally::domain::{Entry, KeyedEntry, Liveness, MemberState, NodeId, Version};
+use lally::domain::{Entry, KeyedEntry, Liveness, NodeId, NodeState, Version};
 use lally::ports::{ClientError, Origin, Verdict, WriteReply};
 
 use super::nodes::{Disk, Running, equal, eventually, named, three_on};
@@ -20,7 +20,7 @@ fn tombstones(nodes: &[&Running]) -> Vec<u64> {
     nodes.iter().map(|node| node.store.stats().tombstones).collect()
 }
 
-/// Waits until nobody remembers a removed key, and all hold the same.
+/// Waits until all nodes have collected their tombstones and hold the same data.
 pub(super) async fn forgotten(nodes: &[&Running]) {
     for _ in 0..30 {
         tokio::time::sleep(GRACE / 6).await;
@@ -31,7 +31,7 @@ pub(super) async fn forgotten(nodes: &[&Running]) {
     panic!("tombstones are kept: {:?}", tombstones(nodes));
 }
 
-/// Has a peer deliver an entry of long ago.
+/// Applies `write` to `node` as if a peer had delivered it late.
 async fn deliver(node: &Running, write: KeyedEntry) -> WriteReply {
     let replies = node.node.replica_api().apply(vec![write], Origin::Replica.into()).await;
     replies.into_iter().next().unwrap().unwrap()
@@ -42,7 +42,7 @@ fn copy(node: &Running, key: &str) -> KeyedEntry {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_key_is_forgotten_by_all_after_the_grace_and_does_not_come_back() {
+async fn tombstone_is_collected_after_grace_and_key_stays_deleted() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
@@ -70,7 +70,7 @@ async fn a_removed_key_is_forgotten_by_all_after_the_grace_and_does_not_come_bac
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_forgotten_while_a_member_is_away_that_may_come_back() {
+async fn tombstones_are_kept_while_absent_node_may_return() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
@@ -78,7 +78,7 @@ async fn nothing_is_forgotten_while_a_member_is_away_that_may_come_back() {
         node.believe(&three, Liveness::Down);
     }
     three.crash(&network);
-    let down = || one.states().contains(&MemberState::Down);
+    let down = || one.states().contains(&NodeState::Down);
     eventually("it is known to be down", down).await;
     one.remove("k", "1").await.unwrap();
     tokio::time::sleep(MAX_ABSENCE / 2).await;
@@ -91,7 +91,7 @@ async fn nothing_is_forgotten_while_a_member_is_away_that_may_come_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_was_away_for_too_long_brings_no_removed_key_back() {
+async fn node_absent_too_long_revives_no_deleted_key() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
@@ -101,7 +101,7 @@ async fn a_member_that_was_away_for_too_long_brings_no_removed_key_back() {
         node.believe(&three, Liveness::Down);
     }
     three.crash(&network);
-    let down = || one.states().contains(&MemberState::Down);
+    let down = || one.states().contains(&NodeState::Down);
     eventually("it is known to be down", down).await;
     one.remove("k", "1").await.unwrap();
     one.add("later", "v", "1").await.unwrap();
@@ -115,7 +115,7 @@ async fn a_member_that_was_away_for_too_long_brings_no_removed_key_back() {
     assert_eq!(back.quarantine.kept(), [ghost]);
     for node in [&one, &two, &back] {
         assert_eq!((node.own("k"), node.own("kept").as_deref()), (None, Some("v")));
-        eventually("all count", || node.states() == [MemberState::Alive; 2]).await;
+        eventually("all count", || node.states() == [NodeState::Alive; 2]).await;
     }
     // And so it stays when the node starts once more.
     back.crash(&network);
@@ -126,8 +126,9 @@ async fn a_member_that_was_away_for_too_long_brings_no_removed_key_back() {
     assert!(back.quarantine.kept().is_empty());
 }
 
-/// Three nodes with majority writes. The second one is cut off and given up, and still has the removed key `k`.
-async fn with_a_stale_member(network: &MemoryNetwork) -> [Running; 3] {
+/// Three nodes with majority writes. The second is partitioned, is marked for a full resync, and still has the
+/// deleted key `k`.
+async fn with_a_stale_node(network: &MemoryNetwork) -> [Running; 3] {
     let mut disks = [1, 2, 3].map(|id| Disk::forgetful(id, GRACE, GRACE));
     for disk in &mut disks {
         disk.write_quorum = "majority";
@@ -146,9 +147,9 @@ async fn with_a_stale_member(network: &MemoryNetwork) -> [Running; 3] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stale_member_joins_again_at_once_if_its_failure_detector_finds_the_others_first() {
+async fn stale_node_rejoins_promptly_if_it_detects_peers_first() {
     let network = MemoryNetwork::new();
-    let [one, stale, three] = with_a_stale_member(&network).await;
+    let [one, stale, three] = with_a_stale_node(&network).await;
     for liveness in [Liveness::Down, Liveness::Alive] {
         stale.believe(&one, liveness);
         stale.believe(&three, liveness);
@@ -159,11 +160,11 @@ async fn a_stale_member_joins_again_at_once_if_its_failure_detector_finds_the_ot
     assert_eq!(stale.own("k"), None);
 }
 
-/// As after a pause, it has not noticed that it was away.
+/// The stale node has not noticed its absence, as after a process pause.
 #[tokio::test(start_paused = true)]
-async fn a_stale_member_runs_no_command_as_the_home_node() {
+async fn stale_node_cannot_become_primary_until_resynced() {
     let network = MemoryNetwork::new();
-    let [one, stale, _three] = with_a_stale_member(&network).await;
+    let [one, stale, _three] = with_a_stale_node(&network).await;
     network.heal();
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(stale.own("k").is_some());
@@ -173,26 +174,27 @@ async fn a_stale_member_runs_no_command_as_the_home_node() {
     assert!(one.client().failover(Some(NodeId::new(2))).await.is_ok());
 }
 
-/// Otherwise it would be behind them. If a member returns just then, no new proposal is possible, and it would have to join again.
+/// Otherwise the proposer would stay behind its peers. If a node returned just then, no new proposal would be
+/// possible, and the proposer would have to rejoin.
 #[tokio::test(start_paused = true)]
-async fn the_proposer_follows_members_that_have_accepted_its_horizon_too_slowly() {
+async fn proposer_adopts_its_gc_watermark_despite_lost_replies() {
     let network = MemoryNetwork::new();
     let (_disks, [one, two, _three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
     one.remove("k", "all").await.unwrap();
     network.lose_fence_answers(2);
-    let horizon = |node: &Running| node.client().cluster().horizon;
+    let gc_watermark = |node: &Running| node.client().cluster().gc_watermark;
     let first_of = async |node| {
-        eventually("it has a horizon", || horizon(node).is_some()).await;
-        horizon(node)
+        eventually("it has a GC watermark", || gc_watermark(node).is_some()).await;
+        gc_watermark(node)
     };
     let accepted = first_of(&two).await;
-    assert_eq!(horizon(&one), None);
+    assert_eq!(gc_watermark(&one), None);
     assert_eq!(first_of(&one).await, accepted);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_restored_from_a_copy_of_before_a_removal_brings_no_removed_key_back() {
+async fn node_restored_from_old_backup_revives_no_deleted_key() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
@@ -209,9 +211,9 @@ async fn a_member_restored_from_a_copy_of_before_a_removal_brings_no_removed_key
     assert_eq!((one.own("k"), two.own("k")), (None, None));
 }
 
-/// What it had overwritten while cut off is gone with the rest, but not what the others hold. Its removals apply.
+/// Values that the node overwrote while partitioned revert to the peers' versions. Its deletes still apply.
 #[tokio::test(start_paused = true)]
-async fn the_older_version_that_the_others_hold_survives_a_restart_of_a_member_that_returned() {
+async fn older_version_from_peers_survives_restart_of_resynced_node() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     for key in ["changed", "removed"] {
@@ -223,7 +225,7 @@ async fn the_older_version_that_the_others_hold_survives_a_restart_of_a_member_t
     }
     three.add("changed", "ghost", "1").await.unwrap();
     three.remove("removed", "1").await.unwrap();
-    let missed = || three.client().cluster().members.iter().all(|member| member.hints == 2);
+    let missed = || three.client().cluster().nodes.iter().all(|peer| peer.hints == 2);
     eventually("the others missed both", missed).await;
     for node in [&one, &two] {
         node.believe(&three, Liveness::Down);
@@ -246,7 +248,7 @@ async fn the_older_version_that_the_others_hold_survives_a_restart_of_a_member_t
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_alone_forgets_by_itself() {
+async fn single_node_collects_tombstones() {
     let network = MemoryNetwork::new();
     let disk = Disk::forgetful(1, GRACE, MAX_ABSENCE);
     let one = disk.start(&network, &[]).await;
@@ -258,9 +260,9 @@ async fn a_node_alone_forgets_by_itself() {
     assert_eq!(one.store.get(&named("k")), None);
 }
 
-/// Each was there for a while without the others, and the last one took a write alone.
+/// Each node runs for a while without the others, and the third accepts a write while it is alone.
 #[tokio::test(start_paused = true)]
-async fn a_write_that_only_an_absent_member_has_survives_although_the_others_are_a_majority() {
+async fn write_held_only_by_absent_node_survives_against_majority() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     one.add("removed", "v", "all").await.unwrap();
@@ -287,8 +289,7 @@ async fn a_write_that_only_an_absent_member_has_survives_although_the_others_are
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removal_that_only_a_given_up_member_has_still_applies_unless_the_key_was_written_since()
-{
+async fn delete_held_only_by_stale_node_applies_unless_overwritten() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     for key in ["removed", "written again", "other"] {
@@ -317,7 +318,7 @@ async fn a_removal_that_only_a_given_up_member_has_still_applies_unless_the_key_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_plain_write_keeps_its_timeout_however_many_tombstones_wait_for_a_member() {
+async fn write_does_not_hang_when_tombstones_pile_up_for_absent_node() {
     let (network, mut disks) = (MemoryNetwork::new(), [1, 2, 3].map(Disk::new));
     for disk in &mut disks {
         disk.max_memory = Some(100_000);

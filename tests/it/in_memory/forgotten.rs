@@ -1,23 +1,23 @@
-//! Members that will not come back, and what happens when one does after all.
+//! Forgetting nodes that are gone for good, and what happens if one returns anyway.
 
 use lally::adapters::memory::MemoryNetwork;
-use lally::domain::{CannotForget, FORGOTTEN_AHEAD, Forgotten, Liveness, MemberState, NodeId};
+use lally::domain::{CannotForget, FORGOTTEN_AHEAD, Forgotten, Liveness, NodeId, NodeState};
 use lally::ports::{ForgetError, Verdict};
 
 use super::nodes::{Disk, Running, equal, eventually, three};
 
 fn id(node: &Running) -> NodeId {
-    node.client().cluster().node.member.id
+    node.client().cluster().node.node.id
 }
 
-/// The third of three members is gone, and the others know.
+/// Starts three nodes and crashes the third. The other two see it as down.
 async fn two_of_three(network: &MemoryNetwork) -> ([Disk; 3], [Running; 2], NodeId) {
     let (disks, [one, two, three]) = three(network).await;
     one.add("before", "v", "all").await.unwrap();
     let gone = id(&three);
     for other in [&one, &two] {
         other.believe(&three, Liveness::Down);
-        let down = || other.states() == [MemberState::Alive, MemberState::Down];
+        let down = || other.states() == [NodeState::Alive, NodeState::Down];
         eventually("it is down", down).await;
     }
     three.crash(network);
@@ -25,18 +25,17 @@ async fn two_of_three(network: &MemoryNetwork) -> ([Disk; 3], [Running; 2], Node
 }
 
 async fn is_left(node: &Running) {
-    let left = || node.states() == [MemberState::Alive, MemberState::Left];
+    let left = || node.states() == [NodeState::Alive, NodeState::Left];
     eventually("it has left", left).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forgotten_member_counts_no_more_for_anybody_and_is_owed_nothing() {
+async fn forgotten_node_is_dropped_from_quorums_and_hints() {
     let network = MemoryNetwork::new();
     let (disks, [one, two], gone) = two_of_three(&network).await;
     let answer = one.add("k", "v", "all").await.unwrap();
     assert_eq!((answer.verdict, answer.required), (Verdict::Partial, 3));
-    let hints =
-        |node: &Running| node.client().cluster().members.iter().map(|m| m.hints).sum::<u64>();
+    let hints = |node: &Running| node.client().cluster().nodes.iter().map(|m| m.hints).sum::<u64>();
     assert_eq!(hints(&one), 1);
 
     assert!(matches!(one.client().forget(gone).await, Ok(Forgotten::Now(_))));
@@ -47,7 +46,7 @@ async fn a_forgotten_member_counts_no_more_for_anybody_and_is_owed_nothing() {
         assert_eq!((answer.verdict, answer.required), (Verdict::Success, 2));
         assert_eq!(node.client().forget(gone).await, Ok(Forgotten::Before));
     }
-    // Both have it in their books.
+    // Both nodes have saved this in their metadata.
     one.crash(&network);
     two.crash(&network);
     let one = disks[0].start(&network, &[]).await;
@@ -60,9 +59,9 @@ async fn a_forgotten_member_counts_no_more_for_anybody_and_is_owed_nothing() {
     assert_eq!((answer.verdict, answer.required), (Verdict::Success, 2));
 }
 
-/// All that are left have to join, so that each waits for whoever may have more than itself.
+/// All remaining nodes must join, so each waits for any peer that may have more data.
 #[tokio::test(start_paused = true)]
-async fn members_that_all_have_to_join_do_not_wait_for_one_that_was_forgotten() {
+async fn joining_nodes_do_not_wait_for_forgotten_node() {
     let network = MemoryNetwork::new();
     let (mut disks, [one, two], gone) = two_of_three(&network).await;
     one.client().forget(gone).await.unwrap();
@@ -77,26 +76,26 @@ async fn members_that_all_have_to_join_do_not_wait_for_one_that_was_forgotten() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_known_member_that_is_down_is_forgotten() {
+async fn only_known_down_node_can_be_forgotten() {
     let network = MemoryNetwork::new();
     let (_disks, [one, two, three]) = three(&network).await;
     let unknown = NodeId::new(99);
-    for (member, why) in [
+    for (node, why) in [
         (unknown, CannotForget::Unknown(unknown)),
         (id(&one), CannotForget::ThisNode(id(&one))),
         (id(&two), CannotForget::NotDown(id(&two))),
     ] {
-        assert_eq!(one.client().forget(member).await, Err(ForgetError::Refused(why)));
+        assert_eq!(one.client().forget(node).await, Err(ForgetError::Refused(why)));
     }
     one.believe(&three, Liveness::Suspect);
-    let suspect = || one.states() == [MemberState::Alive, MemberState::Suspect];
+    let suspect = || one.states() == [NodeState::Alive, NodeState::Suspect];
     eventually("it is suspect", suspect).await;
     let refused = one.client().forget(id(&three)).await;
     assert_eq!(refused, Err(CannotForget::NotDown(id(&three)).into()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forgotten_member_that_comes_back_joins_again_and_gets_what_it_missed() {
+async fn forgotten_node_rejoins_and_gets_missed_writes() {
     let network = MemoryNetwork::new();
     let (disks, [one, two], gone) = two_of_three(&network).await;
     one.client().forget(gone).await.unwrap();
@@ -105,10 +104,10 @@ async fn a_forgotten_member_that_comes_back_joins_again_and_gets_what_it_missed(
     two.remove("before", "all").await.unwrap();
     let three = disks[2].start(&network, &[]).await;
     for node in [&one, &two] {
-        eventually("it counts again", || node.states() == [MemberState::Alive; 2]).await;
+        eventually("it counts again", || node.states() == [NodeState::Alive; 2]).await;
     }
-    // It stated itself above what it was forgotten with, so it has joined, not resumed.
-    let record = three.client().cluster().node.member;
+    // Its generation is above the one it was forgotten at, so it has rejoined, not resumed.
+    let record = three.client().cluster().node.node;
     assert!(record.generation > FORGOTTEN_AHEAD, "{record:?}");
     three.ready().await;
     assert_eq!((three.own("k").as_deref(), three.own("before")), (Some("v"), None));
@@ -118,34 +117,34 @@ async fn a_forgotten_member_that_comes_back_joins_again_and_gets_what_it_missed(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_was_forgotten_while_it_was_cut_off_is_told_and_joins_again() {
+async fn node_forgotten_during_partition_is_notified_and_rejoins() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     network.cut_off(&disks[2].addr);
     for other in [&one, &two] {
         other.believe(&three, Liveness::Down);
     }
-    let down = || one.states() == [MemberState::Alive, MemberState::Down];
+    let down = || one.states() == [NodeState::Alive, NodeState::Down];
     eventually("it is down", down).await;
     one.client().forget(id(&three)).await.unwrap();
     is_left(&two).await;
     one.add("k", "v", "all").await.unwrap();
     assert_eq!(three.own("k"), None);
-    // It took everybody for alive all the time, so nothing makes it ask.
+    // The node never saw its peers as down, so it has no reason to contact them.
     network.heal();
     one.believe(&three, Liveness::Alive);
-    let stated_anew = || three.client().cluster().node.member.generation > FORGOTTEN_AHEAD;
+    let stated_anew = || three.client().cluster().node.node.generation > FORGOTTEN_AHEAD;
     eventually("it has been told", stated_anew).await;
     three.ready().await;
     assert_eq!(three.own("k").as_deref(), Some("v"));
     for node in [&one, &two] {
-        eventually("it counts again", || node.states() == [MemberState::Alive; 2]).await;
+        eventually("it counts again", || node.states() == [NodeState::Alive; 2]).await;
     }
     equal(&[&one, &two, &three]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_that_waits_for_the_dead_is_let_in_once_they_are_forgotten() {
+async fn new_node_can_join_once_dead_nodes_are_forgotten() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     for other in [&two, &three] {
@@ -154,12 +153,12 @@ async fn a_newcomer_that_waits_for_the_dead_is_let_in_once_they_are_forgotten() 
     let dead = [id(&two), id(&three)];
     two.crash(&network);
     three.crash(&network);
-    eventually("both are down", || one.states() == [MemberState::Down; 2]).await;
+    eventually("both are down", || one.states() == [NodeState::Down; 2]).await;
     let four = Disk::new(4).start(&network, &[&disks[0]]).await;
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
     assert!(four.client().readiness().is_err(), "one of three is not half");
-    for member in dead {
-        one.client().forget(member).await.unwrap();
+    for node in dead {
+        one.client().forget(node).await.unwrap();
     }
     four.ready().await;
     let answer = four.add("k", "v", "all").await.unwrap();

@@ -1,5 +1,4 @@
-//! Nodes that start while their disk is full: who counts, who answers with what others hold, and who waits for
-//! nobody.
+//! Nodes that start with a full disk: whether they count for quorums, serve reads from peers, or block others.
 
 use std::time::Duration;
 
@@ -15,13 +14,12 @@ async fn read(node: &Running, key: &str, quorum: &str) -> (Option<String>, u32) 
 }
 
 async fn answers_for_others(node: &Running) {
-    let told = || node.client().readiness().is_err_and(|why| why.contains("the disk is full"));
-    eventually("it says that its disk is full", told).await;
+    let says_why = || node.client().readiness().is_err_and(|why| why.contains("the disk is full"));
+    eventually("it says that its disk is full", says_why).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_lacks_data_for_want_of_space_answers_with_what_others_hold_and_does_not_count()
- {
+async fn stale_node_with_full_disk_reads_from_peers_and_is_not_counted() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     for key in ["k", "removed"] {
@@ -50,7 +48,7 @@ async fn a_member_that_lacks_data_for_want_of_space_answers_with_what_others_hol
     let refused = three.client().get(named("new"), with_quorum("1")).await;
     assert!(matches!(refused, Err(ClientError::NotReady(_))), "{refused:?}");
     for (disk, node) in [(&disks[0], &one), (&disks[1], &two)] {
-        let id = node.client().cluster().node.member.id;
+        let id = node.client().cluster().node.node.id;
         network.attach(&disk.addr, id, "lally", node.node.replica_api());
     }
     disks[2].free();
@@ -60,7 +58,7 @@ async fn a_member_that_lacks_data_for_want_of_space_answers_with_what_others_hol
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_are_stopped_while_their_disks_are_full_count_as_before_when_they_are_back() {
+async fn nodes_restarted_with_full_disks_still_count_for_quorums() {
     let network = MemoryNetwork::new();
     let (disks, nodes) = three(&network).await;
     for (i, disk) in disks.iter().enumerate() {
@@ -97,7 +95,7 @@ async fn members_that_are_stopped_while_their_disks_are_full_count_as_before_whe
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_with_a_full_disk_keeps_nobody_from_coming_back() {
+async fn full_disk_does_not_block_peer_from_rejoining() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     disks[2].fill();
@@ -112,9 +110,9 @@ async fn a_member_with_a_full_disk_keeps_nobody_from_coming_back() {
     equal(&[&one, &two, &three]).await;
 }
 
-/// Nobody counts, so nobody could answer for them.
+/// No node counts for quorums, so none can serve reads on behalf of the others.
 #[tokio::test(start_paused = true)]
-async fn members_that_all_left_and_lack_each_others_data_for_want_of_space_go_on_after_a_while() {
+async fn rejoin_eventually_proceeds_when_all_nodes_are_stale_and_full() {
     let network = MemoryNetwork::new();
     let disks = [Disk::new(1), Disk::new(2)];
     let one = disks[0].start(&network, &[]).await;
@@ -145,7 +143,7 @@ async fn members_that_all_left_and_lack_each_others_data_for_want_of_space_go_on
     assert_eq!(read(&one, "k2", "all").await, (Some("v".into()), 2));
 }
 
-/// Lets a key expire if it has no expiry yet: what only the home node decides. Returns whether the node found the key.
+/// Sets an expiry on `key` if it has none, which only the primary can do. Returns whether the key was found.
 async fn finds(node: &Running, key: &str) -> bool {
     let (ttl, condition) = (Some(Duration::from_secs(60)), ExpiryCondition::NoExpiry);
     let answer = node.client().expire(named(key), ttl, condition, with_quorum("1")).await.unwrap();
@@ -153,7 +151,7 @@ async fn finds(node: &Running, key: &str) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_home_node_that_lacks_data_for_want_of_space_leaves_calls_to_others() {
+async fn stale_primary_with_full_disk_hands_calls_to_peers() {
     let network = MemoryNetwork::new();
     let (disks, nodes) = three(&network).await;
     // The others say in their next heartbeats that they can take the role.
@@ -165,7 +163,7 @@ async fn a_home_node_that_lacks_data_for_want_of_space_leaves_calls_to_others() 
     for (node, key) in nodes.iter().zip(["a", "b", "c"]) {
         assert!(finds(node, key).await, "{key}");
     }
-    // It has space again, but not yet what it lacks.
+    // It has space again, but not yet the missing data.
     disks[0].free();
     assert!(nodes[0].own("d").is_none() && finds(&nodes[0], "d").await);
     equal(&nodes.each_ref()).await;

@@ -1,15 +1,15 @@
-//! How nodes come into a cluster, go, and come back.
+//! How nodes join, leave and rejoin a cluster.
 
 use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
-use lally::domain::{Liveness, LocalData, MemberState};
+use lally::domain::{Liveness, LocalData, NodeState};
 use lally::ports::{ClientError, Verdict};
 
 use super::nodes::{Disk, equal, eventually, three};
 
 #[tokio::test(start_paused = true)]
-async fn a_joining_node_gets_what_was_written_and_removed_before() {
+async fn joining_node_gets_earlier_writes_and_deletes() {
     let network = MemoryNetwork::new();
     let (first, second) = (Disk::new(1), Disk::new(2));
     let one = first.start(&network, &[]).await;
@@ -24,9 +24,9 @@ async fn a_joining_node_gets_what_was_written_and_removed_before() {
     assert_eq!((two.own("key-8").as_deref(), two.own("key-7")), (Some("value"), None));
 }
 
-/// Clients that are told that it is ready may ask any node for quorums with it.
+/// Once a node reports ready, clients may ask any node for a quorum that includes it.
 #[tokio::test(start_paused = true)]
-async fn the_others_count_a_node_once_it_is_ready() {
+async fn ready_node_counts_for_quorums_on_all_peers() {
     let network = MemoryNetwork::new();
     let (first, second) = (Disk::new(1), Disk::new(2));
     let one = first.start(&network, &[]).await;
@@ -41,7 +41,7 @@ async fn the_others_count_a_node_once_it_is_ready() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_got_by_joining_survives_a_crash() {
+async fn data_fetched_during_join_survives_crash() {
     let network = MemoryNetwork::new();
     let (first, second) = (Disk::new(1), Disk::new(2));
     let one = first.start(&network, &[]).await;
@@ -57,7 +57,7 @@ async fn what_was_got_by_joining_survives_a_crash() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_is_not_ready_before_its_seed_is_and_then_joins() {
+async fn new_node_waits_for_its_seed_and_then_joins() {
     let network = MemoryNetwork::new();
     let (first, second) = (Disk::new(1), Disk::new(2));
     let two = second.start(&network, &[&first]).await;
@@ -72,7 +72,7 @@ async fn a_newcomer_is_not_ready_before_its_seed_is_and_then_joins() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn newcomers_that_only_know_each_other_found_one_cluster() {
+async fn new_nodes_seeded_with_each_other_form_one_cluster() {
     let network = MemoryNetwork::new();
     let disks = [Disk::new(1), Disk::new(2), Disk::new(3)];
     let seeds: Vec<&Disk> = disks.iter().collect();
@@ -82,7 +82,7 @@ async fn newcomers_that_only_know_each_other_found_one_cluster() {
     }
     for node in &nodes {
         node.ready().await;
-        let alive = vec![MemberState::Alive; 2];
+        let alive = vec![NodeState::Alive; 2];
         eventually("everybody sees everybody", || node.states() == alive).await;
     }
     let answer = nodes[0].add("k", "v", "all").await.unwrap();
@@ -90,23 +90,23 @@ async fn newcomers_that_only_know_each_other_found_one_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_of_another_cluster_is_refused_on_both_sides() {
+async fn node_of_other_cluster_is_rejected_on_both_sides() {
     let network = MemoryNetwork::new();
     let (first, second) = (Disk::new(1), Disk::new(2));
     let one = first.start(&network, &[]).await;
     one.ready().await;
     let two = second.start_as(&network, "other", &[&first], LocalData::All).await;
-    let told = || two.client().readiness().is_err_and(|why| why.contains("wrong cluster"));
-    eventually("the newcomer says why", told).await;
+    let says_why = || two.client().readiness().is_err_and(|why| why.contains("wrong cluster"));
+    eventually("the newcomer says why", says_why).await;
     assert_eq!((one.states(), two.states()), (vec![], vec![]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_graceful_stop_is_a_leave_and_quorums_shrink_until_the_return() {
+async fn graceful_stop_shrinks_quorums_until_node_returns() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     three.leave(&network).await;
-    let left = || one.states() == [MemberState::Alive, MemberState::Left];
+    let left = || one.states() == [NodeState::Alive, NodeState::Left];
     eventually("the others know", left).await;
     let answer = one.add("k", "v", "all").await.unwrap();
     assert_eq!((answer.verdict, answer.required), (Verdict::Success, 2));
@@ -114,12 +114,12 @@ async fn a_graceful_stop_is_a_leave_and_quorums_shrink_until_the_return() {
     let three = disks[2].start(&network, &[]).await;
     three.ready().await;
     assert_eq!(three.own("k").as_deref(), Some("v"));
-    eventually("it counts again", || one.states() == [MemberState::Alive; 2]).await;
+    eventually("it counts again", || one.states() == [NodeState::Alive; 2]).await;
     equal(&[&one, &two, &three]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_whole_cluster_comes_back_without_seeds_whoever_stopped_last() {
+async fn whole_cluster_restarts_without_seeds_regardless_of_stop_order() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     one.add("early", "v", "all").await.unwrap();
@@ -136,12 +136,12 @@ async fn a_whole_cluster_comes_back_without_seeds_whoever_stopped_last() {
     equal(&[&one, &two, &three]).await;
     for node in [&one, &two, &three] {
         assert_eq!(node.own("late").as_deref(), Some("v"));
-        eventually("all members", || node.states() == [MemberState::Alive; 2]).await;
+        eventually("all nodes", || node.states() == [NodeState::Alive; 2]).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crashed_member_serves_at_once_when_nobody_else_is_there() {
+async fn crashed_node_serves_after_restart_without_peers() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
@@ -155,7 +155,7 @@ async fn a_crashed_member_serves_at_once_when_nobody_else_is_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wiped_member_counts_again_only_once_it_has_the_data() {
+async fn wiped_node_counts_only_after_it_has_the_data() {
     let network = MemoryNetwork::new();
     let (mut disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
@@ -163,12 +163,12 @@ async fn a_wiped_member_counts_again_only_once_it_has_the_data() {
     let three = disks[2].start_fresh(&network, &[]).await;
     three.ready().await;
     assert_eq!(three.own("k").as_deref(), Some("v"));
-    eventually("two others", || one.states() == [MemberState::Alive; 2]).await;
+    eventually("two others", || one.states() == [NodeState::Alive; 2]).await;
     equal(&[&one, &two, &three]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_lost_its_disk_replaces_its_old_self() {
+async fn node_with_replaced_disk_supersedes_its_old_identity() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
@@ -181,7 +181,7 @@ async fn a_node_that_lost_its_disk_replaces_its_old_self() {
     let states = || {
         let mut states = one.states();
         states.sort();
-        states == [MemberState::Alive, MemberState::Alive, MemberState::Left]
+        states == [NodeState::Alive, NodeState::Alive, NodeState::Left]
     };
     eventually("the old self has left", states).await;
     equal(&[&one, &two, &four]).await;

@@ -1,24 +1,24 @@
-//! Joining with much to fetch: whoever gives it may die or hang in the middle, others join at the same
-//! time, and writes go on.
+//! Joining with a lot of data to fetch. The source may crash or hang midway, other nodes join concurrently, and
+//! writes continue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
-use lally::domain::{Liveness, MemberState};
+use lally::domain::{Liveness, NodeState};
 use lally::ports::{ClientError, Verdict};
 
 use super::nodes::{Disk, Running, equal, eventually, named, with_quorum};
 
-/// Keys, each in a bucket of its own but for a few, and what they hold: 8 MB, some thirty chunks.
+/// The number of keys. Almost each has its own bucket. The values total 8 MB, about thirty chunks.
 const KEYS: u64 = 2_000;
 const VALUE_BYTES: usize = 4_096;
 
-/// What a chunk takes: the whole data takes some three seconds, about as many as a member may be
+/// The transfer time of one chunk. All the data takes about three seconds, roughly as long as a node may be
 /// silent.
 const CHUNK_TIME: Duration = Duration::from_millis(100);
 
-/// These disks as members of one cluster that hold the data, on a network that is slow from then on.
+/// Starts a cluster on `disks`, fills it with the test data, then slows down the network.
 async fn loaded(network: &MemoryNetwork, disks: &[Disk]) -> Vec<Running> {
     let mut nodes: Vec<Running> = Vec::new();
     for disk in disks {
@@ -27,7 +27,7 @@ async fn loaded(network: &MemoryNetwork, disks: &[Disk]) -> Vec<Running> {
         nodes.push(node);
     }
     for node in &nodes {
-        let all = || node.states() == vec![MemberState::Alive; disks.len() - 1];
+        let all = || node.states() == vec![NodeState::Alive; disks.len() - 1];
         eventually("everybody sees everybody", all).await;
     }
     let value = "v".repeat(VALUE_BYTES);
@@ -47,13 +47,12 @@ async fn has_half(node: &Running) {
     assert!(node.client().readiness().is_err() && keys(node) < KEYS);
 }
 
-/// Buckets in which a node looked for differences: as many as there are for all of the data, and once
-/// more those that it did not have when it was interrupted.
+/// The number of differing buckets beyond those of one full transfer: those requested again after an interruption.
 fn asked_again(node: &Running) -> u64 {
     node.client().stats().comparison.differing_buckets.saturating_sub(KEYS)
 }
 
-/// A crash, and a cable that is pulled out.
+/// How the source node fails: it crashes, or it is cut off from the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     Crashes,
@@ -61,14 +60,14 @@ enum End {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_whose_seed_is_lost_in_the_middle_goes_on_with_another_where_it_was() {
+async fn join_resumes_from_other_peer_when_seed_fails() {
     for end in [End::Crashes, End::Hangs] {
         let network = MemoryNetwork::new();
         let disks = [Disk::new(1), Disk::new(2)];
-        let mut members = loaded(&network, &disks).await;
+        let mut nodes = loaded(&network, &disks).await;
         let three = Disk::new(3).start(&network, &[&disks[0]]).await;
         has_half(&three).await;
-        let (two, one) = (members.pop().unwrap(), members.pop().unwrap());
+        let (two, one) = (nodes.pop().unwrap(), nodes.pop().unwrap());
         two.believe(&one, Liveness::Down);
         if end == End::Crashes {
             one.crash(&network);
@@ -84,7 +83,7 @@ async fn a_newcomer_whose_seed_is_lost_in_the_middle_goes_on_with_another_where_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_waits_for_the_only_one_with_the_data_and_goes_on_where_it_was() {
+async fn join_waits_for_only_data_source_and_resumes() {
     let network = MemoryNetwork::new();
     let disks = [Disk::new(1)];
     let one = loaded(&network, &disks).await.pop().unwrap();
@@ -92,18 +91,18 @@ async fn a_newcomer_waits_for_the_only_one_with_the_data_and_goes_on_where_it_wa
     has_half(&two).await;
     one.crash(&network);
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert!(two.client().readiness().is_err(), "nobody has the rest");
+    assert!(two.client().readiness().is_err(), "no node has the rest");
     assert!(matches!(two.add("k", "v", "1").await, Err(ClientError::NotReady(_))));
     let one = disks[0].start(&network, &[]).await;
     two.ready().await;
     assert_eq!(two.digest(), one.digest());
-    // By the newcomer, or by the one that is back and brings it what it lacks.
+    // By the newcomer, or by the one that is back and brings it the missing data.
     let again = asked_again(&two) + one.client().stats().comparison.differing_buckets;
     assert!(again > 0 && again <= KEYS * 6 / 10, "{again} asked for again");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_that_is_killed_in_the_middle_goes_on_where_it_was() {
+async fn join_resumes_after_joining_node_is_killed() {
     let network = MemoryNetwork::new();
     let (disks, second) = ([Disk::new(1)], Disk::new(2));
     let one = loaded(&network, &disks).await.pop().unwrap();
@@ -119,13 +118,13 @@ async fn a_newcomer_that_is_killed_in_the_middle_goes_on_where_it_was() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_joining_member_counts_for_no_quorum_and_gets_every_write() {
+async fn joining_node_gets_all_writes_but_counts_for_no_quorum() {
     let network = MemoryNetwork::new();
     let disks = [Disk::new(1), Disk::new(2)];
-    let members = loaded(&network, &disks).await;
+    let nodes = loaded(&network, &disks).await;
     let three = Disk::new(3).start(&network, &[&disks[0]]).await;
     has_half(&three).await;
-    for (node, key) in members.iter().zip(["a", "b"]) {
+    for (node, key) in nodes.iter().zip(["a", "b"]) {
         let answer = node.add(key, "v", "all").await.unwrap();
         assert_eq!((answer.verdict, answer.required, answer.achieved), (Verdict::Success, 2, 2));
         let answer = node.add(key, "w", "3").await.unwrap();
@@ -143,25 +142,25 @@ async fn a_joining_member_counts_for_no_quorum_and_gets_every_write() {
     }
     assert!(three.client().readiness().is_err(), "it still joins");
     three.ready().await;
-    for node in &members {
-        eventually("it counts", || node.states() == [MemberState::Alive; 2]).await;
+    for node in &nodes {
+        eventually("it counts", || node.states() == [NodeState::Alive; 2]).await;
         let answer = node.add("a", "y", "3").await.unwrap();
         assert_eq!((answer.verdict, answer.achieved), (Verdict::Success, 3));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_written_and_removed_while_a_node_joins_is_there_when_it_is_ready() {
+async fn writes_and_deletes_during_join_are_present_when_ready() {
     let network = MemoryNetwork::new();
     let disks = [Disk::new(1), Disk::new(2)];
-    let members = loaded(&network, &disks).await;
+    let nodes = loaded(&network, &disks).await;
     let three = Disk::new(3).start(&network, &[&disks[0]]).await;
     let mut acknowledged: BTreeMap<String, Option<String>> = BTreeMap::new();
     for i in 0.. {
         if three.client().readiness().is_ok() {
             break;
         }
-        let node = &members[i % 2];
+        let node = &nodes[i % 2];
         // Of what is there already, all over the order in which it is fetched; and what is new.
         let (changed, removed, new) = (i * 7 % 2_000, i * 13 % 2_000, format!("new-{i}"));
         let (changed, removed) = (format!("key-{changed}"), format!("key-{removed}"));
@@ -179,11 +178,11 @@ async fn what_is_written_and_removed_while_a_node_joins_is_there_when_it_is_read
     for (key, value) in acknowledged {
         assert_eq!(three.own(&key), value, "{key}");
     }
-    equal(&[&members[0], &members[1], &three]).await;
+    equal(&[&nodes[0], &nodes[1], &three]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_nodes_that_join_at_once_both_have_everything_when_they_are_ready() {
+async fn concurrently_joining_nodes_both_get_all_data() {
     let network = MemoryNetwork::new();
     let disks = [Disk::new(1)];
     let one = loaded(&network, &disks).await.pop().unwrap();
@@ -201,17 +200,17 @@ async fn two_nodes_that_join_at_once_both_have_everything_when_they_are_ready() 
         assert!((0..written).all(|i| node.own(&format!("new-{i}")).is_some()));
     }
     for node in [&one, &two, &three] {
-        eventually("all count", || node.states() == [MemberState::Alive; 2]).await;
+        eventually("all count", || node.states() == [NodeState::Alive; 2]).await;
     }
     equal(&[&one, &two, &three]).await;
     let answer = two.add("k", "v", "all").await.unwrap();
     assert_eq!((answer.verdict, answer.required, answer.achieved), (Verdict::Success, 3, 3));
 }
 
-/// The same, and the one that both fetch from dies: neither may take the other, which has half, for
-/// one that has everything.
+/// The source of both joining nodes crashes. Neither may treat the other, which has only part of the data, as
+/// complete.
 #[tokio::test(start_paused = true)]
-async fn two_nodes_that_join_at_once_wait_for_the_one_with_the_data() {
+async fn concurrently_joining_nodes_wait_for_crashed_source() {
     let network = MemoryNetwork::new();
     let disks = [Disk::new(1)];
     let one = loaded(&network, &disks).await.pop().unwrap();

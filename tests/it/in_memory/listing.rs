@@ -1,6 +1,6 @@
 //! How long pages of a listing take, by the number of keys.
 //!
-//! By default there are few keys, and only what is listed is judged. `make expiry` takes 10,000,000.
+//! By default there are few keys, and only what is listed is judged. `make verify PARTS=expiry SIZE=full` takes 10,000,000.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use crate::results;
 
 const ROUNDS: usize = 1_000;
 
-/// The middle of the times that pages take, from places all over the store.
+/// The median time to list one page, measured from cursors all over the store.
 fn page(store: &Keyspace, starts: &[Cursor], limit: usize) -> Duration {
     let mut times: Vec<_> = (0..ROUNDS)
         .map(|round| {
@@ -30,7 +30,7 @@ fn page(store: &Keyspace, starts: &[Cursor], limit: usize) -> Duration {
 }
 
 #[test]
-fn a_listing_finds_every_key_once_and_rare_ones_among_many() {
+fn listing_finds_every_key_once_and_finds_rare_prefix() {
     let keys = results::from_env("LALLY_TEST_LISTED").unwrap_or(50_000_u32);
     let store = Keyspace::new(Arc::new(DashStore::new()));
     for number in 0..keys {

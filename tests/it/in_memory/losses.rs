@@ -1,15 +1,15 @@
-//! Members that lost something (a disk, their data, time), and clusters that were founded apart: none
-//! of them counts for a quorum before it has what the others have.
+//! Nodes that lost their disk, their data or the correct time, and clusters that were founded separately. No node
+//! counts for a quorum until it has caught up with the others.
 
 use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
-use lally::domain::{Liveness, MemberState, Value};
+use lally::domain::{Liveness, NodeState, Value};
 use lally::ports::{ClientError, Verdict};
 
 use super::nodes::{Disk, EPOCH, Running, equal, eventually, named, three, three_on, with_quorum};
 
-/// Time for many rounds of everything.
+/// Long enough for many rounds of every background task.
 const LONG: Duration = Duration::from_secs(60);
 
 async fn stays_not_ready(node: &Running) {
@@ -19,11 +19,11 @@ async fn stays_not_ready(node: &Running) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_that_lost_its_disk_joins_the_cluster_it_founded() {
+async fn founder_that_lost_its_disk_rejoins_its_cluster() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
-    let founder = one.client().cluster().node.member;
+    let founder = one.client().cluster().node.node;
     one.crash(&network);
     for node in [&two, &three] {
         node.detector.report(&founder, Liveness::Down);
@@ -37,7 +37,7 @@ async fn a_founder_that_lost_its_disk_joins_the_cluster_it_founded() {
         let states = || {
             let mut states = node.states();
             states.sort();
-            states == [MemberState::Alive, MemberState::Alive, MemberState::Left]
+            states == [NodeState::Alive, NodeState::Alive, NodeState::Left]
         };
         eventually("it counts in place of its old self", states).await;
     }
@@ -47,28 +47,28 @@ async fn a_founder_that_lost_its_disk_joins_the_cluster_it_founded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_lost_its_disk_is_replaced_though_all_restart_before_it_is_found_down() {
+async fn replacement_of_lost_node_survives_restart_before_it_is_seen_down() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
-    let old = three.client().cluster().node.member;
+    let old = three.client().cluster().node.node;
     three.crash(&network);
     let new = disks[2].replaced_by(4).start(&network, &[&disks[0]]).await;
     new.ready().await;
     tokio::time::sleep(LONG).await;
-    assert_eq!(one.states(), [MemberState::Alive; 3]);
+    assert_eq!(one.states(), [NodeState::Alive; 3]);
     one.crash(&network);
     two.crash(&network);
     let nodes = [disks[0].start(&network, &[]).await, disks[1].start(&network, &[]).await, new];
     nodes[0].detector.report(&old, Liveness::Down);
     for node in &nodes {
-        eventually("the old member has left", || node.states().contains(&MemberState::Left)).await;
+        eventually("the old node has left", || node.states().contains(&NodeState::Left)).await;
     }
     let answer = nodes[0].add("k", "v", "all").await.unwrap();
     assert_eq!((answer.verdict, answer.required), (Verdict::Success, 3));
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_founders_that_meet_one_joins_the_other_and_both_keep_their_data() {
+async fn two_single_node_clusters_merge_and_keep_all_data() {
     let network = MemoryNetwork::new();
     let (first, second) = (Disk::new(1), Disk::new(2));
     let one = first.start(&network, &[]).await;
@@ -81,7 +81,7 @@ async fn of_two_founders_that_meet_one_joins_the_other_and_both_keep_their_data(
     two.crash(&network);
     let two = second.start(&network, &[&first]).await;
     eventually("they are one", || {
-        one.states() == [MemberState::Alive] && two.states() == [MemberState::Alive]
+        one.states() == [NodeState::Alive] && two.states() == [NodeState::Alive]
     })
     .await;
     for node in [&one, &two] {
@@ -90,10 +90,10 @@ async fn of_two_founders_that_meet_one_joins_the_other_and_both_keep_their_data(
     }
 }
 
-/// Each has a dead member, and the ids of their members are mixed: whoever meets whom, one of them stays, and
-/// the dead of the other are not waited for.
+/// Each cluster has a dead node, and their node ids interleave. Whichever nodes meet first, one cluster absorbs
+/// the other without waiting for that one's dead node.
 #[tokio::test(start_paused = true)]
-async fn two_clusters_that_meet_while_members_of_both_are_dead_become_one() {
+async fn two_clusters_with_dead_nodes_merge() {
     let network = MemoryNetwork::new();
     let ones = three_on(&network, [4, 1, 5].map(Disk::new)).await;
     let twos = three_on(&network, [3, 2, 6].map(Disk::new)).await;
@@ -123,7 +123,7 @@ async fn two_clusters_that_meet_while_members_of_both_are_dead_become_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn newcomers_do_not_found_a_second_cluster_while_the_first_is_away() {
+async fn new_nodes_do_not_found_second_cluster_while_first_is_down() {
     let network = MemoryNetwork::new();
     let disks = [Disk::new(9), Disk::new(2), Disk::new(3)];
     let seeds: Vec<&Disk> = disks.iter().collect();
@@ -144,7 +144,7 @@ async fn newcomers_do_not_found_a_second_cluster_while_the_first_is_away() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wiped_member_waits_for_a_majority_of_those_that_may_have_what_it_acknowledged() {
+async fn wiped_node_waits_for_peers_that_may_hold_its_acknowledged_writes() {
     let network = MemoryNetwork::new();
     let (mut disks, [one, two, three]) = three(&network).await;
     // Only one and three have it: two of three, a majority.
@@ -164,7 +164,7 @@ async fn a_wiped_member_waits_for_a_majority_of_those_that_may_have_what_it_ackn
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_restored_from_an_older_copy_of_its_disk_joins_again() {
+async fn node_restored_from_old_backup_rejoins() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     let copy = disks[2].backup().await;
@@ -179,12 +179,12 @@ async fn a_member_restored_from_an_older_copy_of_its_disk_joins_again() {
     let three = copy.start(&network, &[]).await;
     eventually("it has what came after the copy", || three.own("k").is_some()).await;
     three.ready().await;
-    eventually("it counts", || one.states() == [MemberState::Alive; 2]).await;
+    eventually("it counts", || one.states() == [NodeState::Alive; 2]).await;
     equal(&[&one, &two, &three]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_with_a_slow_clock_gets_what_comes_from_its_future() {
+async fn new_node_with_slow_clock_accepts_future_entries() {
     let network = MemoryNetwork::new();
     let (first, mut second) = (Disk::new(1), Disk::new(2));
     let one = first.start(&network, &[]).await;
@@ -197,12 +197,12 @@ async fn a_newcomer_with_a_slow_clock_gets_what_comes_from_its_future() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_leaves_delivers_first_what_others_missed() {
+async fn leaving_node_delivers_its_hints_first() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     network.cut_off(&disks[0].addr);
     one.add("k", "v", "1").await.unwrap();
-    let missed = || one.client().cluster().members.iter().all(|member| member.hints == 1);
+    let missed = || one.client().cluster().nodes.iter().all(|peer| peer.hints == 1);
     eventually("both missed it", missed).await;
     network.heal();
     one.leave(&network).await;
@@ -211,10 +211,10 @@ async fn a_node_that_leaves_delivers_first_what_others_missed() {
     }
 }
 
-/// Who was heard of as joining may have joined since, and counted for writes that those who
-/// still take it for joining missed.
+/// A node last seen as joining may have joined since. It may then have counted for writes that the peers with
+/// the outdated view missed.
 #[tokio::test(start_paused = true)]
-async fn a_member_that_some_only_know_as_joining_counts_among_those_that_are_missing() {
+async fn absent_node_last_seen_joining_counts_as_missing_replica() {
     const HOUR: u64 = 3_600_000_000_000;
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
@@ -225,7 +225,7 @@ async fn a_member_that_some_only_know_as_joining_counts_among_those_that_are_mis
     // The fifth joins, in everybody's eyes, and cannot join as long as its clock is slow.
     fifth.wall = EPOCH - HOUR;
     let five = fifth.start(&network, &[&disks[0]]).await;
-    let joins = |node: &Running| node.states().contains(&MemberState::Joining);
+    let joins = |node: &Running| node.states().contains(&NodeState::Joining);
     eventually("all know that it joins", || [&one, &two, &three, &four].into_iter().all(joins))
         .await;
     for disk in &disks[1..] {
@@ -264,10 +264,10 @@ async fn a_member_that_some_only_know_as_joining_counts_among_those_that_are_mis
     }
 }
 
-/// Two of the three that acknowledged a write lose it. The third has it still, so nobody is to go on
-/// without that one: neither those who missed the write, nor the two.
+/// Two of the three nodes that acknowledged a write lose it. The third still has it, so no node may continue
+/// without the third: neither the nodes that missed the write, nor the two that lost it.
 #[tokio::test(start_paused = true)]
-async fn members_that_join_again_make_no_majority_smaller() {
+async fn rejoining_nodes_do_not_shrink_majority() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     let (mut fourth, mut fifth) = (Disk::new(4), Disk::new(5));
@@ -276,7 +276,7 @@ async fn members_that_join_again_make_no_majority_smaller() {
     let five = fifth.start(&network, &[&disks[0]]).await;
     five.ready().await;
     for node in [&one, &two, &three, &four] {
-        eventually("they are five", || node.states() == [MemberState::Alive; 4]).await;
+        eventually("they are five", || node.states() == [NodeState::Alive; 4]).await;
     }
     for disk in &disks[1..] {
         network.cut_off(&disk.addr);
@@ -308,7 +308,7 @@ async fn members_that_join_again_make_no_majority_smaller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_of_three_that_lost_their_data_get_what_the_third_has() {
+async fn two_wiped_nodes_recover_from_third() {
     let network = MemoryNetwork::new();
     let (mut disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
@@ -322,13 +322,13 @@ async fn two_of_three_that_lost_their_data_get_what_the_third_has() {
     assert_eq!(three.own("k").as_deref(), Some("v"));
 }
 
-/// Whoever stands at a member's address has its place: nobody waits for the one that was there.
+/// A new node at an old node's address replaces it, so the cluster does not wait for the old node.
 #[tokio::test(start_paused = true)]
-async fn a_cluster_that_lost_everything_goes_on_empty() {
+async fn cluster_that_lost_all_data_continues_empty() {
     let network = MemoryNetwork::new();
     let (mut disks, [one, two, three]) = three(&network).await;
     one.add("k", "v", "all").await.unwrap();
-    let lost = [&two, &three].map(|node| node.client().cluster().node.member);
+    let lost = [&two, &three].map(|node| node.client().cluster().node.node);
     for node in [one, two, three] {
         node.crash(&network);
     }
@@ -343,12 +343,12 @@ async fn a_cluster_that_lost_everything_goes_on_empty() {
     let three = fifth.start(&network, &[&disks[0]]).await;
     for node in [&one, &two, &three] {
         node.ready().await;
-        for member in &lost {
-            node.detector.report(member, Liveness::Down);
+        for peer in &lost {
+            node.detector.report(peer, Liveness::Down);
         }
     }
     for node in [&one, &two, &three] {
-        let alive = || node.states().iter().filter(|s| **s != MemberState::Left).count() == 2;
+        let alive = || node.states().iter().filter(|s| **s != NodeState::Left).count() == 2;
         eventually("the lost ones are counted no more", alive).await;
     }
     let answer = two.add("k", "w", "all").await.unwrap();

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::nodes::Disk;
 
-/// Converts a running cluster. Returns how long it took until all nodes had one layout in which each has its partitions.
+/// Switches a running cluster to three copies. Returns the time until all nodes agree on a balanced layout.
 async fn convert(count: u64) -> Duration {
     let (network, mut nodes) = (MemoryNetwork::new(), Vec::new());
     let disks: Vec<_> = (1..=count).map(Disk::new).collect();
@@ -42,12 +42,12 @@ async fn convert(count: u64) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn twelve_nodes_agree_on_a_layout() {
+async fn twelve_nodes_agree_on_layout() {
     convert(12).await;
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "takes minutes; run by make sim"]
-async fn three_hundred_nodes_agree_on_a_layout_within_ten_seconds() {
+#[ignore = "takes minutes; run by make verify PARTS=sim-layout"]
+async fn three_hundred_nodes_agree_on_layout_within_ten_seconds() {
     crate::results::say(&format!("agreed after {:?} of simulated time", convert(300).await));
 }

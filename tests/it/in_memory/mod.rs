@@ -1,5 +1,5 @@
-//! Whole nodes in one process, over the in-memory twins and paused time: how members find each
-//! other and become equal, scenario by scenario.
+//! Complete nodes in one process, with in-memory adapters and paused time. The scenarios cover how nodes find
+//! each other and converge.
 
 mod clocks;
 mod collections;

@@ -12,7 +12,7 @@ use lally::adapters::raft::RaftConsensus;
 use lally::app::{Identity, Node, NodeParts, NodeSettings};
 use lally::app::{Keyspace, claim_identity};
 use lally::domain::{
-    Digest, Entry, Key, Liveness, LocalData, Member, MemberState, MemoryLimit, NodeId, Phase,
+    Digest, Entry, Key, Liveness, LocalData, MemoryLimit, NodeId, NodeInfo, NodeState, Phase,
     QuorumSpec, Start, Timestamp, Value,
 };
 use lally::ports::{Answer, ClientApi, ClientError, Clock, MetadataStore, OpLog, RequestOptions};
@@ -26,14 +26,14 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// What survives a crash of one node: its log and its metadata.
 pub struct Disk {
     pub addr: String,
-    /// What the clock of this node says when it starts.
+    /// The node's wall time at the instant `since`, in nanoseconds since 1970.
     pub wall: u64,
-    /// When `wall` was; it goes on with the time of the test.
+    /// The instant at which the clock showed `wall`. The clock advances with the test's time.
     since: Instant,
-    /// How long tombstones are kept, and how long members may be down.
+    /// How long tombstones are kept, and how long nodes may be down.
     grace: Duration,
     max_absence: Duration,
-    /// For its data, in bytes.
+    /// The node's memory limit for data, in bytes.
     pub max_memory: Option<u64>,
     pub write_quorum: &'static str,
     id: u64,
@@ -41,7 +41,7 @@ pub struct Disk {
     metadata: Arc<MemoryMetadata>,
 }
 
-/// A wall clock that goes with the time of the test, and that can be set wrong.
+/// A wall clock that advances with the test's paused time, and that can be given an offset.
 pub struct Passing {
     epoch: u64,
     since: Instant,
@@ -49,14 +49,14 @@ pub struct Passing {
 }
 
 impl Passing {
-    /// From now on it is this far ahead of what it should say; negative: behind.
+    /// Sets the clock's offset. A negative value puts it behind.
     pub fn set_ahead(&self, nanos: i64) {
         self.ahead_ns.store(nanos, Ordering::SeqCst);
     }
 }
 
 impl Passing {
-    /// What it would show if it were right.
+    /// The true time, ignoring this clock's error.
     pub fn right(&self) -> Timestamp {
         Timestamp::from_nanos(EPOCH + u64::try_from(self.since.elapsed().as_nanos()).unwrap())
     }
@@ -106,7 +106,7 @@ impl Disk {
         Self { addr: name.to_owned(), ..Self::new(0) }
     }
 
-    /// Likewise, of a node that soon forgets what was removed.
+    /// The disk of a new node with the given tombstone grace period and maximum absence.
     pub fn forgetful(id: u64, grace: Duration, max_absence: Duration) -> Self {
         Self { grace, max_absence, ..Self::new(id) }
     }
@@ -116,9 +116,9 @@ impl Disk {
         Self { addr: self.addr.clone(), since: self.since, ..Self::new(id) }
     }
 
-    /// As if it had been a member with these before a crash.
+    /// Saves metadata as if this node had been in a cluster with `all` before a crash.
     pub async fn know(&self, all: &[Self]) {
-        let member = |it: &Self| Member {
+        let node = |it: &Self| NodeInfo {
             id: NodeId::new(it.id),
             generation: 2,
             phase: Phase::Joined,
@@ -127,8 +127,8 @@ impl Disk {
         };
         let (mut saved, _) =
             claim_identity(self.metadata.as_ref(), "lally", NodeId::new(self.id)).await.unwrap();
-        (saved.phase, saved.members) =
-            (Phase::Joined, all.iter().filter(|it| it.id != self.id).map(member).collect());
+        (saved.phase, saved.nodes) =
+            (Phase::Joined, all.iter().filter(|it| it.id != self.id).map(node).collect());
         self.metadata.save(&saved).await.unwrap();
     }
 
@@ -148,7 +148,7 @@ impl Disk {
         Self { addr: self.addr.clone(), log, metadata, ..*self }
     }
 
-    /// From now on it has no space for values, until it is [freed](Self::free).
+    /// Makes the disk full: it has no space for values until it is [freed](Self::free).
     pub fn fill(&self) {
         self.log.fill_disk();
     }
@@ -185,7 +185,7 @@ impl Disk {
         (settings.tombstone_grace, settings.max_absence) = (self.grace, self.max_absence);
         settings.max_memory = self.max_memory.map_or(settings.max_memory, MemoryLimit::bytes);
         settings.write_quorum = self.write_quorum.parse().unwrap();
-        let knows_others = !settings.seeds.is_empty() || !metadata.members.is_empty();
+        let knows_others = !settings.seeds.is_empty() || !metadata.nodes.is_empty();
         let start = Start::decide(last_phase, data, knows_others);
         let detector = Arc::new(TrustingDetector::new());
         let quarantine = Arc::new(MemoryQuarantine::default());
@@ -239,41 +239,41 @@ impl Running {
     }
 
     /// The states in which this node sees the others.
-    pub fn states(&self) -> Vec<MemberState> {
-        self.client().cluster().members.iter().map(|member| member.state).collect()
+    pub fn states(&self) -> Vec<NodeState> {
+        self.client().cluster().nodes.iter().map(|node| node.state).collect()
     }
 
-    /// Waits until clients may come.
+    /// Waits until the node is ready for clients.
     pub async fn ready(&self) {
         eventually("the node is ready", || self.client().readiness().is_ok()).await;
     }
 
-    /// Has this node believe that another is down, or back.
+    /// Makes this node's failure detector report `liveness` for `other`.
     pub fn believe(&self, other: &Self, liveness: Liveness) {
-        self.detector.report(&other.client().cluster().node.member, liveness);
+        self.detector.report(&other.client().cluster().node.node, liveness);
     }
 
     /// Stops gracefully.
     pub async fn leave(self, network: &MemoryNetwork) {
-        let addr = self.client().cluster().node.member.grpc_addr;
+        let addr = self.client().cluster().node.node.grpc_addr;
         self.node.leave().await;
         network.detach(&addr);
         self.node.close().await.unwrap();
     }
 
-    /// Ends without a word. What was appended to the log survives.
+    /// Stops the node without notifying its peers. Records already appended to the log survive.
     pub fn crash(self, network: &MemoryNetwork) {
-        network.detach(&self.client().cluster().node.member.grpc_addr);
+        network.detach(&self.client().cluster().node.node.grpc_addr);
         self.node.abandon();
     }
 }
 
-/// Three joined members with quorums of one.
+/// Three joined nodes with quorums of one.
 pub async fn three(network: &MemoryNetwork) -> ([Disk; 3], [Running; 3]) {
     three_on(network, [Disk::new(1), Disk::new(2), Disk::new(3)]).await
 }
 
-/// Likewise, on these disks.
+/// Starts a cluster of three nodes on `disks`, and waits until all see each other.
 pub async fn three_on(network: &MemoryNetwork, disks: [Disk; 3]) -> ([Disk; 3], [Running; 3]) {
     let one = disks[0].start(network, &[]).await;
     one.ready().await;
@@ -283,19 +283,19 @@ pub async fn three_on(network: &MemoryNetwork, disks: [Disk; 3]) -> ([Disk; 3], 
     three.ready().await;
     let all = [one, two, three];
     for node in &all {
-        let alive = [MemberState::Alive, MemberState::Alive];
+        let alive = [NodeState::Alive, NodeState::Alive];
         eventually("everybody sees everybody", || node.states() == alive).await;
     }
     (disks, all)
 }
 
-/// Waits until all hold the same.
+/// Waits until all nodes have the same digest.
 pub async fn equal(nodes: &[&Running]) {
     let same = || nodes.windows(2).all(|pair| pair[0].digest() == pair[1].digest());
     eventually("all hold the same", same).await;
 }
 
-/// Waits for a fact; time is paused, so this costs none.
+/// Polls until `fact` is true, for up to a minute of paused time.
 pub async fn eventually(what: &str, fact: impl Fn() -> bool) {
     for _ in 0..60_000 {
         if fact() {

@@ -1,4 +1,4 @@
-//! Nodes that reach the others, and are not reached by them: as behind a firewall, or with a wrong address.
+//! Nodes that can reach their peers but cannot be reached, as behind a firewall or with a wrong address.
 
 use std::time::Duration;
 
@@ -7,13 +7,13 @@ use lally::ports::Verdict;
 
 use super::nodes::{Disk, Running, equal, eventually, three};
 
-/// From now on nobody reaches this node.
+/// Blocks all incoming calls to `node`.
 fn block(network: &MemoryNetwork, node: &Running) {
-    network.detach(&node.client().cluster().node.member.grpc_addr);
+    network.detach(&node.client().cluster().node.node.grpc_addr);
 }
 
 fn unblock(network: &MemoryNetwork, node: &Running) {
-    let me = node.client().cluster().node.member;
+    let me = node.client().cluster().node.node;
     network.attach(&me.grpc_addr, me.id, "lally", node.node.replica_api());
 }
 
@@ -28,7 +28,7 @@ fn says_why(node: &Running) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_counts_once_the_others_reach_it() {
+async fn new_node_counts_only_once_peers_can_reach_it() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     three.crash(&network);
@@ -45,7 +45,7 @@ async fn a_newcomer_counts_once_the_others_reach_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_crashed_and_is_not_reached_serves_and_is_not_ready() {
+async fn unreachable_restarted_node_serves_but_is_not_ready() {
     let network = MemoryNetwork::new();
     let (disks, [one, two, three]) = three(&network).await;
     three.crash(&network);
@@ -59,7 +59,7 @@ async fn a_member_that_crashed_and_is_not_reached_serves_and_is_not_ready() {
     majority_is(&one, 2).await;
     unblock(&network, &three);
     three.ready().await;
-    let back = || one.client().cluster().members.iter().all(|member| member.hints == 0);
+    let back = || one.client().cluster().nodes.iter().all(|node| node.hints == 0);
     eventually("it has what it missed", back).await;
     equal(&[&one, &two, &three]).await;
 }

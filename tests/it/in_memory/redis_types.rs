@@ -1,11 +1,11 @@
-//! Bitmaps, `HyperLogLog`s and fields that expire, through network partitions, horizons and restarts.
+//! Bitmaps, `HyperLogLog`s and fields that expire, through network partitions, GC watermarks and restarts.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use lally::adapters::http::ClientOptions;
 use lally::adapters::memory::MemoryNetwork;
-use lally::adapters::resp::{RedisPrograms, serve_stream};
+use lally::adapters::resp::{RedisExecutor, serve_stream};
 use lally::domain::Liveness;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::sleep;
@@ -16,13 +16,13 @@ use super::nodes::{Disk, Running, equal, eventually, three, three_on};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The Redis port of a node.
-struct Redis<'a>(&'a Running, RedisPrograms);
+struct Redis<'a>(&'a Running, RedisExecutor);
 
 impl<'a> Redis<'a> {
     fn of(node: &'a Running) -> Self {
-        let programs = RedisPrograms::new(&ClientOptions::default().into(), 0);
-        node.node.run_programs_of(Arc::new(programs.clone()));
-        Self(node, programs)
+        let executor = RedisExecutor::new(&ClientOptions::default().into(), 0);
+        node.node.set_executor(Arc::new(executor.clone()));
+        Self(node, executor)
     }
 
     /// Sends commands that are separated by commas. Returns the numbers and strings in their replies.
@@ -37,7 +37,7 @@ impl<'a> Redis<'a> {
     }
 }
 
-/// Tells the third node and the other two what has become of each other.
+/// Reports `liveness` of the third node to the other two, and of those two to the third.
 async fn sides_are([one, two, three]: &[Running; 3], liveness: Liveness) {
     believe(three, &[one, two], liveness).await;
     believe(one, &[three], liveness).await;
@@ -46,7 +46,7 @@ async fn sides_are([one, two, three]: &[Running; 3], liveness: Liveness) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_partition_all_nodes_have_what_either_side_has_added_or_extended() {
+async fn additions_and_extensions_from_both_sides_survive_network_partition() {
     let network = MemoryNetwork::new();
     let (disks, nodes) = three(&network).await;
     let [one, two, three] = nodes.each_ref().map(Redis::of);
@@ -71,7 +71,7 @@ async fn after_a_partition_all_nodes_have_what_either_side_has_added_or_extended
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_has_expired_frees_its_memory_and_stays_gone_after_a_restart() {
+async fn expired_data_frees_memory_and_stays_gone_after_restart() {
     let network = MemoryNetwork::new();
     let disks = [1, 2, 3].map(|id| Disk::forgetful(id, SECOND, 999 * SECOND));
     let (disks, nodes) = three_on(&network, disks).await;
@@ -95,7 +95,7 @@ async fn what_has_expired_frees_its_memory_and_stays_gone_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hash_is_gone_at_the_moment_when_its_last_field_expires() {
+async fn hash_is_deleted_when_its_last_field_expires() {
     let node = Disk::new(1).start(&MemoryNetwork::new(), &[]).await;
     node.ready().await;
     let redis = Redis::of(&node);
@@ -106,7 +106,7 @@ async fn a_hash_is_gone_at_the_moment_when_its_last_field_expires() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_small_hash_has_its_fields_in_the_order_in_which_they_were_last_set() {
+async fn small_hash_orders_fields_by_last_set() {
     let node = Disk::new(1).start(&MemoryNetwork::new(), &[]).await;
     node.ready().await;
     let redis = Redis::of(&node);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lally::adapters::memory::MemoryNetwork;
-use lally::domain::MemberState;
+use lally::domain::NodeState;
 
 use super::nodes::{Disk, Running, equal, eventually};
 
@@ -23,12 +23,12 @@ fn list(network: &MemoryNetwork, disks: &[&Disk]) {
     network.name(NAME, &addrs);
 }
 
-/// Waits until all nodes are ready and members of one cluster.
+/// Waits until all nodes are ready and in one cluster.
 async fn are_one_cluster(nodes: &[Running]) {
     for node in nodes {
         node.ready().await;
     }
-    let alive = vec![MemberState::Alive; nodes.len() - 1];
+    let alive = vec![NodeState::Alive; nodes.len() - 1];
     let all_alive = || nodes.iter().all(|node| node.states() == alive);
     eventually("everybody sees everybody", all_alive).await;
     let answer = nodes[0].add("k", "v", "majority").await.unwrap();
@@ -37,7 +37,7 @@ async fn are_one_cluster(nodes: &[Running]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_nodes_are_one_cluster_in_whatever_order_they_start() {
+async fn new_nodes_form_one_cluster_in_any_start_order() {
     for order in ORDERS {
         for pause in [0, 2, 20].map(Duration::from_secs) {
             let network = MemoryNetwork::new();
@@ -57,7 +57,7 @@ async fn new_nodes_are_one_cluster_in_whatever_order_they_start() {
 
 /// After 20 seconds the first node has founded the cluster alone.
 #[tokio::test(start_paused = true)]
-async fn new_nodes_are_one_cluster_if_each_is_listed_only_when_it_starts() {
+async fn new_nodes_form_one_cluster_if_listed_only_at_start() {
     for order in ORDERS {
         for pause in [0, 2, 20].map(Duration::from_secs) {
             let network = MemoryNetwork::new();
@@ -75,7 +75,7 @@ async fn new_nodes_are_one_cluster_if_each_is_listed_only_when_it_starts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_nodes_are_one_cluster_although_one_address_of_the_name_is_unreachable() {
+async fn new_nodes_form_one_cluster_despite_unreachable_address() {
     let network = MemoryNetwork::new();
     let disks = [1, 2, 3, 4].map(Disk::new);
     list(&network, &disks.iter().collect::<Vec<_>>());
@@ -89,7 +89,7 @@ async fn new_nodes_are_one_cluster_although_one_address_of_the_name_is_unreachab
 
 /// Kubernetes may start the second pod of a stateful set only when the first one is ready.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_alone_behind_the_name_waits_for_others_and_then_serves() {
+async fn only_node_behind_name_waits_for_peers_then_serves() {
     let network = MemoryNetwork::new();
     let disk = Disk::new(1);
     let node = disk.start(&network, &[&seed()]).await;
@@ -105,7 +105,7 @@ async fn a_node_that_is_alone_behind_the_name_waits_for_others_and_then_serves()
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_clusters_that_were_founded_separately_behind_one_name_find_each_other() {
+async fn separate_clusters_behind_one_name_merge() {
     let network = MemoryNetwork::new();
     let disks = [1, 2, 3, 4].map(Disk::new);
     let mut nodes = Vec::new();
@@ -118,7 +118,7 @@ async fn two_clusters_that_were_founded_separately_behind_one_name_find_each_oth
             node.ready().await;
         }
     }
-    assert!(nodes.iter().all(|node| node.states() == [MemberState::Alive]));
+    assert!(nodes.iter().all(|node| node.states() == [NodeState::Alive]));
     nodes[0].add("of one", "v", "all").await.unwrap();
     nodes[3].add("of the other", "v", "all").await.unwrap();
     list(&network, &disks.iter().collect::<Vec<_>>());
@@ -129,9 +129,9 @@ async fn two_clusters_that_were_founded_separately_behind_one_name_find_each_oth
     }
 }
 
-/// The new addresses are unused ones, or those that the other members had.
+/// The new addresses are unused ones, or those that the other nodes had.
 #[tokio::test(start_paused = true)]
-async fn members_are_one_cluster_after_all_got_new_addresses() {
+async fn cluster_reforms_after_all_addresses_change() {
     for new_addrs in [["new-1:1", "new-2:1", "new-3:1"], ["node-2:1", "node-3:1", "node-1:1"]] {
         for (is_crash, order) in ORDERS.iter().flat_map(|order| [(true, order), (false, order)]) {
             let network = MemoryNetwork::new();

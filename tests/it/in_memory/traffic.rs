@@ -1,5 +1,4 @@
-//! What nodes tell each other in order to stay equal: little when they are, and as much as differs
-//! when they are not.
+//! Anti-entropy traffic: it is small when nodes are in sync, and proportional to the differences otherwise.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -43,12 +42,12 @@ impl Traffic {
     }
 }
 
-/// Bytes of an entry on a wire, about.
+/// The approximate size of an entry on the wire, in bytes.
 fn bytes(write: &KeyedEntry) -> usize {
     write.payload_bytes() + 16
 }
 
-/// A transport that counts.
+/// A transport wrapper that counts calls and bytes.
 struct Counted {
     inner: Arc<dyn PeerTransport>,
     traffic: Arc<Traffic>,
@@ -192,7 +191,7 @@ impl PeerTransport for Counted {
 struct CountedStream<T> {
     inner: Box<dyn EntryStream<T>>,
     traffic: Arc<Traffic>,
-    /// What its chunks are counted as, and the bytes of what is in them.
+    /// The name under which chunks are counted. `bytes` gives the size of each item in a chunk.
     call: &'static str,
     bytes: fn(&T) -> usize,
 }
@@ -256,13 +255,13 @@ fn entry(number: u64, age: u64) -> KeyedEntry {
 const HOUR: u64 = 3_600_000_000_000;
 
 #[tokio::test(start_paused = true)]
-async fn two_nodes_that_hold_the_same_exchange_one_digest_per_round_and_nothing_else() {
+async fn synced_nodes_exchange_only_one_digest_per_round() {
     let (network, traffic) = (MemoryNetwork::new(), Arc::new(Traffic::default()));
     let (one, first) = start(&network, &traffic, 1, (0..1_000).map(|i| entry(i, HOUR))).await;
     let (two, second) = start(&network, &traffic, 2, std::iter::empty()).await;
     eventually("both hold the same", || first.digest() == second.digest()).await;
     for node in [&one, &two] {
-        let in_sync = || node.client_api().cluster().members.iter().all(|member| member.in_sync);
+        let in_sync = || node.client_api().cluster().nodes.iter().all(|peer| peer.in_sync);
         eventually("both know it", || node.client_api().readiness().is_ok() && in_sync()).await;
     }
     tokio::time::sleep(Duration::from_mins(5)).await;
@@ -276,11 +275,11 @@ async fn two_nodes_that_hold_the_same_exchange_one_digest_per_round_and_nothing_
     assert!(counts.keys().all(|call| ["digest", "announce"].contains(call)), "{counts:?}");
 }
 
-/// Nothing is missing anywhere, and yet each round of comparison looks through the bucket, until the
-/// recount has come by: within the hour or so that it takes to visit all.
+/// No data is missing, but every anti-entropy round scans the bucket until the recount fixes its digest. The
+/// recount takes about an hour to visit all buckets.
 #[tokio::test(start_paused = true)]
-#[ignore = "simulates more than two hours; run by make test-long"]
-async fn a_digest_that_is_wrong_is_repaired_and_then_equals_exchange_nothing() {
+#[ignore = "simulates more than two hours; run by make verify PARTS=long"]
+async fn wrong_digest_is_repaired_and_extra_traffic_stops() {
     let (network, traffic) = (MemoryNetwork::new(), Arc::new(Traffic::default()));
     let (one, first) = start(&network, &traffic, 1, (0..1_000).map(|i| entry(i, HOUR))).await;
     let (two, second) = start(&network, &traffic, 2, std::iter::empty()).await;
@@ -302,8 +301,8 @@ async fn a_digest_that_is_wrong_is_repaired_and_then_equals_exchange_nothing() {
     assert_eq!((drift(&one), drift(&two)), (1, 0));
 }
 
-/// What two nodes exchange until they are equal: `keys` entries that are the same on both, but for
-/// the first `differing`, of which a third is newer on the second, a third older, a third missing.
+/// Measures the traffic until two nodes converge. They have `keys` entries, of which the first `differing`
+/// differ: on the second node, a third of those are newer, a third older and a third missing.
 async fn exchanged(keys: u64, differing: u64, entry: fn(u64, u64) -> KeyedEntry) -> Counts {
     let (network, traffic) = (MemoryNetwork::new(), Arc::new(Traffic::default()));
     let began = std::time::Instant::now();
@@ -340,14 +339,14 @@ fn calls(counts: &Counts) -> u64 {
     called.map(|(_, (calls, _))| calls).sum()
 }
 
-/// With `LALLY_TEST_KEYS=1000000` (`make traffic`) the figures of `docs/protocol.md`.
+/// With `LALLY_TEST_KEYS=1000000` (`make verify PARTS=traffic SIZE=full`), this produces the figures in `docs/protocol.md`.
 #[tokio::test(start_paused = true)]
-async fn what_two_nodes_exchange_follows_what_differs_and_not_what_they_hold() {
+async fn anti_entropy_traffic_scales_with_differences_not_data_size() {
     const DIFFERING: u64 = 100;
     let keys = std::env::var("LALLY_TEST_KEYS").map_or(20_000, |keys| keys.parse().unwrap());
     let counts = exchanged(keys, DIFFERING, entry).await;
-    // The digests of the groups and of the buckets in those that differ, bitmaps, summaries of the
-    // entries of buckets in which something differs, and that.
+    // The bound covers group digests, the bucket digests of differing groups, bitmaps, the summaries of differing
+    // buckets, and the differing entries.
     let a_bucket = (keys / 65_536 + 2) * 40;
     let rounds = 3;
     let digests = rounds * 8 * 256 * (1 + DIFFERING);
@@ -357,7 +356,7 @@ async fn what_two_nodes_exchange_follows_what_differs_and_not_what_they_hold() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_many_keys_under_one_tag_only_those_near_a_difference_are_compared() {
+async fn large_hash_tag_is_compared_only_near_differences() {
     let tagged = |number, age| {
         let KeyedEntry { key, entry } = entry(number, age);
         KeyedEntry::new(Key::new(format!("{{tag}}{key}")).unwrap(), entry)
@@ -369,8 +368,8 @@ async fn of_many_keys_under_one_tag_only_those_near_a_difference_are_compared() 
 
 /// Of the values in a bucket, about fifteen here, only the one that differs travels.
 #[tokio::test(start_paused = true)]
-#[ignore = "writes many large values; run by make test-long"]
-async fn large_values_that_are_the_same_stay_where_they_are() {
+#[ignore = "writes many large values; run by make verify PARTS=long"]
+async fn identical_large_values_are_not_transferred() {
     const KEYS: u64 = 10_000;
     const DIFFERING: u64 = 20;
     const VALUE: u64 = 16 * 1_024;

@@ -4,25 +4,33 @@
 //!
 //! `LALLY_TEST_MODEL=40000 cargo test --release --test it -- model` runs more seeds of each mix.
 
-mod floors;
-mod home_role;
 mod moves;
 mod node;
+mod primary_role;
+mod range_tombstones;
 mod rules;
 mod streams;
 mod world;
 
 use world::{Op, World};
 
-const BASE: [Op; 8] =
-    [Op::Free, Op::Free, Op::Compare, Op::Restart, Op::Compact, Op::Horizon, Op::Quiet, Op::Cut];
+const BASE: [Op; 8] = [
+    Op::Free,
+    Op::Free,
+    Op::Compare,
+    Op::Restart,
+    Op::Compact,
+    Op::GcWatermark,
+    Op::Quiet,
+    Op::Cut,
+];
 
 fn seeds() -> u64 {
     let seeds = std::env::var("LALLY_TEST_MODEL").ok();
     seeds.map_or(100, |seeds| seeds.parse().expect("LALLY_TEST_MODEL: a number of seeds"))
 }
 
-/// Runs many seeds. Those that fail are named, and the story of the shortest is told.
+/// Runs many seeds. On failure, lists the failing seeds and prints the trace of the shortest run.
 #[track_caller]
 fn holds(ops: &[Op], is_like_redis: bool) {
     let run = |seed, tells| World::new(seed, ops, is_like_redis).run(tells);
@@ -45,19 +53,19 @@ macro_rules! ops {
 }
 
 #[test]
-fn values_and_their_expiry() {
+fn strings_with_expiry_keep_invariants() {
     holds(&with_base(ops!(Put, PutExpiring, PutExpiring, Remove, Expire, Persist)), false);
 }
 
 #[test]
-fn collections_and_their_expiry() {
+fn collections_with_expiry_keep_invariants() {
     let ops: &[Op] =
         ops!(AddMember, AddMember, AddMember, RemoveMember, Expire, Expire, Persist, Remove);
     holds(&with_base(ops), false);
 }
 
 #[test]
-fn collections_that_are_extended_through_a_partition() {
+fn collections_extended_during_network_partition_keep_invariants() {
     let ops: &[Op] = ops!(
         AddMember,
         AddMember,
@@ -67,7 +75,7 @@ fn collections_that_are_extended_through_a_partition() {
         Expire,
         Expire,
         Cut,
-        Horizon,
+        GcWatermark,
         Free,
         Free
     );
@@ -75,12 +83,12 @@ fn collections_that_are_extended_through_a_partition() {
 }
 
 #[test]
-fn rate_limiters() {
+fn expiring_counters_keep_invariants() {
     holds(&with_base(ops!(Increment, Increment, Increment, Expire, Expire)), false);
 }
 
 #[test]
-fn a_node_that_is_away_while_the_others_forget_removals() {
+fn invariants_hold_when_node_misses_tombstone_gc() {
     let ops: &[Op] = ops!(
         Put,
         PutExpiring,
@@ -93,26 +101,26 @@ fn a_node_that_is_away_while_the_others_forget_removals() {
         Expire,
         Persist,
         Cut,
-        Horizon,
+        GcWatermark,
         Away
     );
     holds(&with_base(ops), false);
 }
 
 #[test]
-fn counters_and_crashes() {
-    let ops: &[Op] = ops!(Increment, Increment, Increment, Crash, Compare, Horizon, Free);
+fn counters_keep_invariants_under_crashes() {
+    let ops: &[Op] = ops!(Increment, Increment, Increment, Crash, Compare, GcWatermark, Free);
     holds(ops, false);
 }
 
 #[test]
-fn counters_crashes_and_removals() {
-    let ops: &[Op] = ops!(Increment, Increment, Increment, Remove, Restart, Crash, Horizon);
+fn counters_keep_invariants_under_crashes_and_deletes() {
+    let ops: &[Op] = ops!(Increment, Increment, Increment, Remove, Restart, Crash, GcWatermark);
     holds(ops, false);
 }
 
 #[test]
-fn everything_together() {
+fn mixed_operations_keep_invariants() {
     let ops: &[Op] = ops!(
         Put,
         PutExpiring,
@@ -132,7 +140,7 @@ fn everything_together() {
 }
 
 #[test]
-fn one_after_the_other_every_answer_is_that_of_redis() {
+fn sequential_operations_match_redis() {
     let ops: &[Op] = ops!(
         Put,
         PutExpiring,
@@ -150,7 +158,7 @@ fn one_after_the_other_every_answer_is_that_of_redis() {
         Compare,
         Restart,
         Compact,
-        Horizon,
+        GcWatermark,
         Quiet
     );
     holds(ops, true);

@@ -1,17 +1,17 @@
 //! Every order of events for one write and one read, while their partition moves once or twice.
 //!
-//! Each node learns of layouts at any time or never, and may skip some. What it serves and drops, and when it has caught up, is
-//! decided by the product's `Layout`, `Ownership` and `Handover`, and `Survey` says when a move goes on.
-//! The steps are those of `app/layout/moves.rs`. The copy before
-//! the switch brings nothing, which is the worst case. Home nodes, horizons and lost disks are left to the simulation.
+//! Each node learns of layouts at any time or never, and may skip some. The product's `Layout`, `Ownership` and
+//! `Handover` decide what a node serves and drops, and when it has caught up. `ClusterSnapshot` decides when a move
+//! advances. The steps are those of `engine/control/layout/moves.rs`. The copy before the switch transfers nothing, which is
+//! the worst case. Primaries, GC watermarks and lost disks are left to the simulation.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use lally::domain::layout::{
-    Handover, Layout, MoveProgress, NodeReport, Ownership, PartitionSet, Presence, Sealed, Survey,
-    Tenure,
+    ClusterSnapshot, Epoch, Handover, Layout, MoveProgress, NodeReport, Ownership, PartitionSet,
+    Presence, Sealed,
 };
 use lally::domain::{NodeId, Partition, QuorumSpec};
 
@@ -32,23 +32,23 @@ enum Rule {
     FetchFromHalf,
     ServeOnceCaughtUp,
     EndWithMajority,
-    HandOverStrays,
+    HandOverUnowned,
 }
 
 /// What a version of the layout says about the partition.
 struct Facts {
-    /// The number of the tenure of its shard, and the owners.
-    tenure: usize,
+    /// The number of the epoch of its shard, and the owners.
+    epoch: usize,
     owners: Nodes,
-    /// Who serves it before catching up, and after.
+    /// The nodes that serve the partition before catching up, and after.
     served: [Nodes; 2],
     foreign: Nodes,
     /// The new owners of a move that is begun, and the old ones of a move that is switched.
     coming: Nodes,
     leaving: Nodes,
-    /// The sets of those old owners that are enough.
+    /// The subsets of `leaving` that are enough for a new owner to catch up from.
     enough: Vec<Nodes>,
-    /// For each set of new owners: whether the leader goes on if these are ready, and it sees the others as down.
+    /// For each set of new owners: whether the leader advances the move if these are ready and the others are down.
     goes_on: Vec<bool>,
 }
 
@@ -59,11 +59,11 @@ struct State {
     /// For each move: the old owners that were sealed for it.
     sealed: [Nodes; 2],
     caught_up: Nodes,
-    /// Those that have reported it.
+    /// The nodes that have reported that they caught up.
     reported: Nodes,
     holders: Nodes,
     write: Write,
-    /// For each tenure: who could have answered a read without the write, since that was acknowledged.
+    /// For each epoch: the nodes that could have served a read without the write after it was acknowledged.
     missing: [Nodes; 3],
 }
 
@@ -107,7 +107,7 @@ fn is_majority(nodes: Nodes, owners: Nodes) -> bool {
 }
 
 impl Facts {
-    fn of(layout: &Arc<Layout>, partition: Partition, tenures: &[Tenure]) -> Self {
+    fn of(layout: &Arc<Layout>, partition: Partition, epochs: &[Epoch]) -> Self {
         let (shard, moving) = (layout.shard_of(partition), layout.moves().first());
         let owners = |shard| those(|node| layout.is_owner(node, shard));
         let served = [BTreeSet::new(), moving.iter().map(|it| it.id).collect()].map(|caught_up| {
@@ -125,14 +125,14 @@ impl Facts {
                 let progress = it.switched.map_or(MoveProgress::Copied, |_| MoveProgress::CaughtUp);
                 let report = NodeReport { moves: vec![(it.id, progress)], ..NodeReport::default() };
                 let up = each(ready | !owners(it.to)).map(id);
-                let (members, reports) =
+                let (peers, reports) =
                     up.map(|id| ((id, Presence::Up), (id, report.clone()))).unzip();
-                Survey { members, reports }.check_move(layout, it).is_ok()
+                ClusterSnapshot { nodes: peers, reports }.check_move(layout, it).is_ok()
             })
         };
         Self {
             goes_on: (0..1 << NODES).map(goes_on).collect(),
-            tenure: tenures.iter().position(|it| *it == layout.tenure(shard)).unwrap(),
+            epoch: epochs.iter().position(|it| *it == layout.epoch(shard)).unwrap(),
             owners: owners(shard),
             served,
             foreign: those(|node| layout.foreign_to(node).contains(partition)),
@@ -144,7 +144,7 @@ impl Facts {
 }
 
 impl Model {
-    /// The partition goes from the first of these owners to each of the others.
+    /// Builds a model in which the partition moves through the owner sets in `way`, in order.
     fn new(way: &[Nodes], without: Option<Rule>) -> Self {
         let (mut layout, mut layouts) = (Layout::default(), Vec::new());
         let partition = Partition::new(0).unwrap();
@@ -165,10 +165,10 @@ impl Model {
                 layouts.push(Arc::new(layout.clone()));
             }
         }
-        let tenures: Vec<_> =
-            layouts[2..].iter().step_by(3).map(|it| it.tenure(it.shard_of(partition))).collect();
+        let epochs: Vec<_> =
+            layouts[2..].iter().step_by(3).map(|it| it.epoch(it.shard_of(partition))).collect();
         Self {
-            facts: layouts[2..].iter().map(|it| Facts::of(it, partition, &tenures)).collect(),
+            facts: layouts[2..].iter().map(|it| Facts::of(it, partition, &epochs)).collect(),
             without,
         }
     }
@@ -226,15 +226,18 @@ impl Model {
         }
     }
 
-    /// The part of a node in the move that its layout has.
+    /// Adds the steps that `node` can take in the move of its current layout.
     fn take_part(&self, state: State, node: usize, add: &mut impl FnMut(&'static str, State)) {
         let (own, bit) = (state.versions[node], 1 << node);
         let (facts, nth) = (self.at(own), usize::from(own / 3));
         // Nodes that compare their data first agree on the layout.
         let are_aligned = |nodes| each(nodes).all(|it| state.versions[it] == own);
         if facts.foreign & state.holders & bit != 0 && are_aligned(facts.owners) {
-            let given = if self.has(Rule::HandOverStrays) { facts.owners } else { 0 };
-            add("drops its strays", State { holders: state.holders & !bit | given, ..state });
+            let given = if self.has(Rule::HandOverUnowned) { facts.owners } else { 0 };
+            add(
+                "drops its unowned entries",
+                State { holders: state.holders & !bit | given, ..state },
+            );
         }
         if facts.leaving == 0 {
             return;
@@ -285,12 +288,12 @@ impl Model {
     fn is_read_stale(&self, state: &mut State) -> bool {
         each(!state.holders).any(|node| {
             let facts = self.at(state.versions[node]);
-            state.missing[facts.tenure] |= u8::from(self.serves(state, node)) << node;
-            is_majority(state.missing[facts.tenure], facts.owners)
+            state.missing[facts.epoch] |= u8::from(self.serves(state, node)) << node;
+            is_majority(state.missing[facts.epoch], facts.owners)
         })
     }
 
-    /// After a fault, returns it with the shortest way there.
+    /// Explores all states. On a violation, returns it with the shortest sequence of steps that leads to it.
     fn check(&self) -> Result<(), String> {
         let nodes = self.facts.iter().fold(0, |all, it| all | it.owners);
         let mut seen = HashMap::from([(State::default(), None)]);
@@ -326,7 +329,7 @@ impl Model {
 }
 
 #[test]
-fn a_move_hides_and_loses_no_write() {
+fn move_causes_no_stale_read_or_lost_write() {
     // One new owner, two, from three copies to two, and from two to three.
     for way in [[0b0111, 0b1110], [0b0_0111, 0b1_1100], [0b111, 0b110], [0b011, 0b111]] {
         assert_eq!(Model::new(&way, None).check(), Ok(()), "{way:?}");
@@ -334,14 +337,14 @@ fn a_move_hides_and_loses_no_write() {
 }
 
 #[test]
-fn two_moves_in_a_row_hide_and_lose_no_write() {
+fn consecutive_moves_cause_no_stale_read_or_lost_write() {
     for way in [[0b0111, 0b1110, 0b1101], [0b0111, 0b1110, 0b0111]] {
         assert_eq!(Model::new(&way, None).check(), Ok(()), "{way:?}");
     }
 }
 
 #[test]
-fn each_rule_of_a_move_is_needed() {
+fn omitting_any_move_rule_causes_violation() {
     for (rule, fault) in [
         (Rule::Drain, "stale read"),
         (Rule::Seal, "stale read"),
@@ -349,7 +352,7 @@ fn each_rule_of_a_move_is_needed() {
         (Rule::FetchFromHalf, "stale read"),
         (Rule::ServeOnceCaughtUp, "stale read"),
         (Rule::EndWithMajority, "stale read"),
-        (Rule::HandOverStrays, "lost write"),
+        (Rule::HandOverUnowned, "lost write"),
     ] {
         let found = Model::new(&[0b0_0111, 0b1_1100], Some(rule)).check();
         assert!(found.as_ref().is_err_and(|it| it.starts_with(fault)), "{rule:?}: {found:?}");

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lally::domain::data::KEPT_NS;
-use lally::domain::data::counter::Increment;
+use lally::domain::KEPT_NS;
+use lally::domain::types::counter::Increment;
 use lally::domain::{
     Arrival, Editor, Entry, Fingerprint, Key, KeyChange, KeyHash, KeyState, KeyedEntry, NodeId,
     Part, ShareId, Timestamp, Value, Version,
@@ -23,7 +23,7 @@ pub fn at(nanos: u64) -> Timestamp {
 pub enum Record {
     Write(KeyedEntry),
     Expunged(Key, Version),
-    Horizon(Timestamp),
+    GcWatermark(Timestamp),
 }
 
 #[derive(Debug, Clone)]
@@ -33,13 +33,13 @@ pub struct Node {
     /// All entries of the record.
     pub state: KeyState,
     pub log: Vec<Record>,
-    pub horizon: Timestamp,
+    pub gc_watermark: Timestamp,
     pub clock: u64,
-    /// The node continues only shares that it has begun later.
+    /// The node adds only to counter shares that it began after this time.
     pub since: u64,
 }
 
-/// A key or a part, and whether this is its own entry. The lifetime comes first, as a node has to receive it.
+/// A key or part, and whether this is its own entry. The expiry entry sorts first, as a node must receive it.
 pub type Register = (Key, bool);
 
 impl Node {
@@ -50,14 +50,14 @@ impl Node {
             record: lally::domain::Record::new(b"k"),
             state,
             log,
-            horizon: Timestamp::ZERO,
+            gc_watermark: Timestamp::ZERO,
             clock: 0,
             since: 0,
         }
     }
 
     pub fn stamp(&mut self, wall: u64) -> Version {
-        self.clock = (self.clock + 1).max(wall).max(self.horizon.as_nanos() + 1);
+        self.clock = (self.clock + 1).max(wall).max(self.gc_watermark.as_nanos() + 1);
         Version::new(at(self.clock), NodeId::new(self.id))
     }
 
@@ -74,10 +74,10 @@ impl Node {
         self.log.push(Record::Write(write));
     }
 
-    /// Takes an entry from another node.
+    /// Merges an entry received from a peer.
     pub fn receive(&mut self, write: KeyedEntry, wall: u64) {
-        let is_behind = write.effective_time() <= self.horizon;
-        let refused = is_behind.then(|| Version::new(self.horizon, NodeId::new(u64::MAX)));
+        let is_behind = write.effective_time() <= self.gc_watermark;
+        let refused = is_behind.then(|| Version::new(self.gc_watermark, NodeId::new(u64::MAX)));
         self.enter(write, wall, refused);
     }
 
@@ -111,8 +111,7 @@ impl Node {
     /// The share and the entry with which this node adds to the counter.
     pub fn increment(&self, version: Version, by: i64) -> KeyedEntry {
         let (node, now) = (version.node, version.timestamp);
-        let next =
-            Increment::of(Some(&self.record), None, by, (node, at(self.since)), now).unwrap();
+        let next = Increment::of(Some(&self.record), None, by, node, at(self.since), now).unwrap();
         let share = key().with_share(next.share.unwrap_or(ShareId { node, begun: now }));
         KeyedEntry::new(share, Entry::live(version, Value::sum(next.sum)))
     }
@@ -127,28 +126,28 @@ impl Node {
         self.change(&KeyChange::Free { through: at(wall.saturating_sub(KEPT_NS)) });
     }
 
-    pub fn certify(&mut self, horizon: u64) {
-        self.horizon = at(horizon);
-        self.log.push(Record::Horizon(self.horizon));
+    pub fn certify(&mut self, gc_watermark: u64) {
+        self.gc_watermark = at(gc_watermark);
+        self.log.push(Record::GcWatermark(self.gc_watermark));
         self.forget();
     }
 
     fn forget(&mut self) {
-        let horizon = self.horizon;
-        self.edit(|editor| editor.forget(horizon));
+        let gc_watermark = self.gc_watermark;
+        self.edit(|editor| editor.forget(gc_watermark));
     }
 
-    /// Starts again with what the log has.
+    /// Restarts the node by replaying its log.
     pub fn restart(&mut self) {
         (self.record, self.state) = (lally::domain::Record::new(b"k"), KeyState::default());
-        let mut horizon = Timestamp::ZERO;
+        let mut gc_watermark = Timestamp::ZERO;
         for record in self.log.clone() {
             match record {
-                Record::Write(write) => self.edit(|editor| editor.replay(&write, horizon)),
+                Record::Write(write) => self.edit(|editor| editor.replay(&write, gc_watermark)),
                 Record::Expunged(part, version) => {
                     self.edit(|editor| editor.change(&part, &KeyChange::Expunge(version)));
                 }
-                Record::Horizon(logged) => horizon = logged,
+                Record::GcWatermark(logged) => gc_watermark = logged,
             }
         }
         self.forget();
@@ -158,18 +157,19 @@ impl Node {
     pub fn compact(&mut self) {
         let key = key();
         let entries = self.state.clone().into_keyed(&key).map(Record::Write);
-        self.log = std::iter::once(Record::Horizon(self.horizon)).chain(entries).collect();
+        self.log = std::iter::once(Record::GcWatermark(self.gc_watermark)).chain(entries).collect();
     }
 
-    /// Gives in to a node that has forgotten removals without this one: what that one does not hold was removed.
+    /// Does a full resync from a peer that collected tombstones without this node. Old entries that the peer does
+    /// not hold count as deleted.
     pub fn join_again(&mut self, other: &Self, wall: u64) {
         let theirs = other.registers();
         for ((part, is_own), entry) in self.registers() {
             let held = KeyedEntry::new(part.clone(), entry.clone());
             let is_gone = match theirs.get(&(part.clone(), is_own)) {
-                None => held.effective_time() <= other.horizon,
+                None => held.effective_time() <= other.gc_watermark,
                 Some(other_entry) => {
-                    let is_old = entry.version.timestamp <= other.horizon;
+                    let is_old = entry.version.timestamp <= other.gc_watermark;
                     is_old && other_entry.version != entry.version
                 }
             };
@@ -180,12 +180,12 @@ impl Node {
         for ((part, _), entry) in theirs {
             self.enter(KeyedEntry::new(part, entry), wall, None);
         }
-        self.horizon = other.horizon;
+        self.gc_watermark = other.gc_watermark;
         self.forget();
         self.compact();
     }
 
-    /// Increments that a reader finds, each by its number.
+    /// The numbers of the increments that a reader sees.
     pub fn counted(&self, now: Timestamp) -> Result<BTreeSet<u32>, &'static str> {
         let found = self.record.found(None, now);
         increments(found.and_then(|found| found.value.as_number()).unwrap_or_default())
@@ -213,7 +213,9 @@ impl Node {
     }
 
     pub fn awaits_lost_value(&self, now: Timestamp) -> bool {
-        self.lost().iter().any(|(_, version)| self.record.life().includes(version.timestamp, now))
+        self.lost()
+            .iter()
+            .any(|(_, version)| self.record.incarnation().includes(version.timestamp, now))
     }
 
     pub fn leave_out(&mut self, entries: &[(Key, Version)]) {
@@ -222,7 +224,7 @@ impl Node {
         }
     }
 
-    /// Its horizon and its entries, with times in seconds.
+    /// Formats the node's GC watermark and entries, with times in seconds.
     pub fn describe(&self) -> String {
         let time = |at: Timestamp| format!("{}.{}", at.as_nanos() / SECOND, at.as_nanos() % SECOND);
         let entries = self.registers().into_iter().map(|((part, is_own), entry)| {
@@ -231,7 +233,7 @@ impl Node {
                 (_, Some(share)) => format!("share({})", time(share.begun)),
                 _ if is_own => "own".into(),
                 _ => format!(
-                    "life({})",
+                    "expiry({})",
                     entry.value().and_then(Value::after).map(time).unwrap_or_default()
                 ),
             };
@@ -244,7 +246,7 @@ impl Node {
             let until = entry.until().map(|until| format!("..{}", time(until))).unwrap_or_default();
             format!("{name}@{}{until}{state}", time(entry.version.timestamp))
         });
-        format!("h={} {}", time(self.horizon), entries.collect::<Vec<_>>().join(", "))
+        format!("h={} {}", time(self.gc_watermark), entries.collect::<Vec<_>>().join(", "))
     }
 
     /// The digest of each register.
@@ -265,7 +267,7 @@ pub fn increments(sum: i64) -> Result<BTreeSet<u32>, &'static str> {
     if is_twice { Err("an increment counts twice") } else { Ok(all) }
 }
 
-/// What the shares in a state amount to, dead ones included.
+/// The increments contained in the shares of `state`, including dead shares.
 pub fn in_shares(state: &KeyState) -> BTreeSet<u32> {
     let sums = state.parts.values().filter_map(|entry| entry.value().and_then(Value::as_sum));
     sums.flat_map(|sum| increments(sum).unwrap()).collect()
@@ -278,13 +280,13 @@ pub fn compare(nodes: &mut [Node], pair: (usize, usize), wall: u64) {
         [(pair.0, pair.1, &ours, &theirs), (pair.1, pair.0, &theirs, &ours)]
     {
         let held = nodes[from].registers();
-        let (now, horizon) = (at(nodes[from].clock.max(wall)), nodes[from].horizon);
-        let is_certified = nodes[to].horizon >= nodes[from].horizon;
+        let (now, gc_watermark) = (at(nodes[from].clock.max(wall)), nodes[from].gc_watermark);
+        let is_certified = nodes[to].gc_watermark >= nodes[from].gc_watermark;
         for (register, entry) in held {
             let (ours, theirs) = (prints.get(&register), others.get(&register));
             let held = KeyedEntry::new(register.0, entry);
             let is_forgotten = is_certified && theirs.is_none();
-            if is_forgotten && nodes[from].state.is_from_ended_life(&held, now, horizon) {
+            if is_forgotten && nodes[from].state.is_from_old_incarnation(&held, now, gc_watermark) {
                 nodes[from].expunge(held.key, held.entry.version);
             } else if ours != theirs {
                 nodes[to].receive(held, wall);
@@ -293,7 +295,7 @@ pub fn compare(nodes: &mut [Node], pair: (usize, usize), wall: u64) {
     }
 }
 
-/// Has all of these nodes exchange what differs, and says whether they hold the same then.
+/// Runs anti-entropy between all nodes in `among`, and returns whether they converged.
 pub fn sync(nodes: &mut [Node], among: &[usize], wall: u64) -> bool {
     for _ in 0..2 {
         for a in among {

@@ -1,4 +1,4 @@
-//! The rules of the merge, each with the smallest story that fails without it.
+//! The merge rules, each with the smallest scenario that fails without it.
 
 use std::collections::BTreeSet;
 
@@ -19,14 +19,14 @@ fn write(node: &mut Node, second: u64, key: Key, value: Option<Value>) -> KeyedE
     write
 }
 
-/// As `/expire` does.
+/// Sets the key's expiry, as `/expire` does.
 fn expire(node: &mut Node, second: u64, until: Option<u64>) -> KeyedEntry {
     let until = until.map(|until| at(until * SECOND));
-    let lifetime = node.record.lifetime(until, at(second * SECOND), node.horizon);
-    write(node, second, key(), Some(lifetime))
+    let expiry = node.record.expiry(until, at(second * SECOND), node.gc_watermark);
+    write(node, second, key(), Some(expiry))
 }
 
-/// As `/increment` does. The number of the increment is a digit of the sum.
+/// Increments the counter, as `/increment` does. `number` selects a base-4 digit of the sum.
 fn increment(node: &mut Node, second: u64, number: u32) -> KeyedEntry {
     let version = node.stamp(second * SECOND);
     let write = node.increment(version, 1 << (2 * number));
@@ -41,7 +41,7 @@ fn counts(node: &Node, second: u64, expected: &[u32]) {
 }
 
 #[test]
-fn a_lifetime_says_when_the_life_before_ended() {
+fn new_expiry_does_not_revive_previous_incarnation() {
     let mut node = Node::new(1);
     increment(&mut node, 1, 0);
     expire(&mut node, 2, Some(5));
@@ -52,7 +52,7 @@ fn a_lifetime_says_when_the_life_before_ended() {
 }
 
 #[test]
-fn a_node_that_has_seen_a_key_expire_takes_its_extension() {
+fn late_extension_revives_expired_key() {
     let mut nodes = [Node::new(1), Node::new(2)];
     let value = Value::new("v").expiring(at(5 * SECOND));
     let session = write(&mut nodes[0], 1, key(), Some(value));
@@ -65,7 +65,7 @@ fn a_node_that_has_seen_a_key_expire_takes_its_extension() {
 }
 
 #[test]
-fn each_life_of_a_counter_has_its_own_shares() {
+fn each_counter_incarnation_has_its_own_shares() {
     let mut nodes = [Node::new(1), Node::new(2)];
     for write in [increment(&mut nodes[0], 1, 0), expire(&mut nodes[0], 2, Some(5))] {
         nodes[1].receive(write, SECOND);
@@ -78,7 +78,7 @@ fn each_life_of_a_counter_has_its_own_shares() {
 }
 
 #[test]
-fn each_start_of_a_process_has_its_own_shares() {
+fn restarted_process_starts_new_counter_share() {
     let mut nodes = [Node::new(1), Node::new(2)];
     for number in 0..2 {
         let write = increment(&mut nodes[0], 1, number);
@@ -96,7 +96,7 @@ fn each_start_of_a_process_has_its_own_shares() {
 
 /// A removal can cover the old share and spare the new one. So the new one must not take over what the old one counted.
 #[test]
-fn a_new_share_does_not_absorb_an_older_one() {
+fn new_share_does_not_absorb_older_share() {
     let mut nodes = [Node::new(1), Node::new(2)];
     let before_restart = increment(&mut nodes[0], 1, 0);
     nodes[1].receive(before_restart, SECOND);
@@ -113,7 +113,7 @@ fn a_new_share_does_not_absorb_an_older_one() {
 }
 
 #[test]
-fn a_restart_brings_no_forgotten_life_back() {
+fn restart_does_not_revive_collected_incarnation() {
     let mut node = Node::new(1);
     increment(&mut node, 1, 0);
     expire(&mut node, 2, Some(5));
@@ -125,7 +125,7 @@ fn a_restart_brings_no_forgotten_life_back() {
 }
 
 #[test]
-fn a_comparison_removes_a_forgotten_life_that_a_restart_brought_back() {
+fn anti_entropy_removes_collected_incarnation_revived_by_restart() {
     let mut nodes = [Node::new(1), Node::new(2)];
     increment(&mut nodes[0], 1, 0);
     expire(&mut nodes[0], 2, Some(5));
@@ -141,7 +141,7 @@ fn a_comparison_removes_a_forgotten_life_that_a_restart_brought_back() {
 }
 
 #[test]
-fn a_removed_counter_does_not_come_back_with_a_late_increment() {
+fn late_increment_does_not_revive_deleted_counter() {
     let mut nodes = [Node::new(1), Node::new(2)];
     increment(&mut nodes[0], 1, 0);
     let removal = write(&mut nodes[1], 5, key(), None);
@@ -157,7 +157,7 @@ fn a_removed_counter_does_not_come_back_with_a_late_increment() {
 }
 
 #[test]
-fn a_removed_member_stays_removed_when_its_key_expires() {
+fn deleted_member_stays_deleted_after_key_expires_and_is_extended() {
     let mut node = Node::new(1);
     let added = write(&mut node, 1, member("a"), Some(Value::nothing()));
     write(&mut node, 2, member("b"), Some(Value::nothing()));
@@ -166,14 +166,14 @@ fn a_removed_member_stays_removed_when_its_key_expires() {
     node.free(30 * SECOND);
     // Another node has extended the key in time, and sends what it holds.
     let version = Node::new(2).stamp(5 * SECOND - 1);
-    let extension = Value::lifetime(Some(at(100 * SECOND)));
+    let extension = Value::expiry(Some(at(100 * SECOND)));
     node.receive(KeyedEntry::new(key(), Entry::live(version, extension)), 30 * SECOND);
     node.receive(added, 30 * SECOND);
     assert!(!node.living(at(31 * SECOND)).contains_key(&member("a")));
 }
 
 #[test]
-fn a_key_that_no_longer_expires_outlives_the_horizon() {
+fn persisted_key_survives_gc_watermark() {
     let mut node = Node::new(1);
     write(&mut node, 1, key(), Some(Value::new("v").expiring(at(5 * SECOND))));
     expire(&mut node, 2, None);
@@ -182,26 +182,26 @@ fn a_key_that_no_longer_expires_outlives_the_horizon() {
 }
 
 #[test]
-fn a_set_that_was_emptied_does_not_pass_its_expiry_on() {
+fn refilled_set_does_not_inherit_old_expiry() {
     let mut node = Node::new(1);
     write(&mut node, 1, member("a"), Some(Value::nothing()));
     expire(&mut node, 2, Some(50));
     write(&mut node, 3, member("a"), None);
-    let lifetime = node.record.life().next(at(4 * SECOND)).unwrap();
-    write(&mut node, 4, key(), Some(lifetime));
+    let expiry = node.record.incarnation().next(at(4 * SECOND)).unwrap();
+    write(&mut node, 4, key(), Some(expiry));
     write(&mut node, 5, member("b"), Some(Value::nothing()));
     assert!(node.is_alive(at(60 * SECOND)));
 }
 
 #[test]
-fn a_restart_does_not_give_a_refilled_set_its_old_expiry() {
+fn restart_does_not_give_refilled_set_its_old_expiry() {
     let mut node = Node::new(1);
     write(&mut node, 1, member("a"), Some(Value::nothing()));
     expire(&mut node, 2, Some(100));
     write(&mut node, 3, member("a"), None);
     node.certify(20 * SECOND);
-    if let Some(lifetime) = node.record.life().next(at(30 * SECOND)) {
-        write(&mut node, 30, key(), Some(lifetime));
+    if let Some(expiry) = node.record.incarnation().next(at(30 * SECOND)) {
+        write(&mut node, 30, key(), Some(expiry));
     }
     write(&mut node, 31, member("b"), Some(Value::nothing()));
     let before = node.prints();
@@ -211,7 +211,7 @@ fn a_restart_does_not_give_a_refilled_set_its_old_expiry() {
 }
 
 #[test]
-fn a_horizon_brings_no_expired_increment_back() {
+fn gc_watermark_does_not_revive_expired_increment() {
     let mut nodes = [Node::new(1), Node::new(2)];
     write(&mut nodes[0], 1, key(), Some(Value::new("0").expiring(at(5 * SECOND))));
     // The second node does not know that the key expires.
@@ -224,7 +224,7 @@ fn a_horizon_brings_no_expired_increment_back() {
 }
 
 #[test]
-fn a_freed_member_is_fetched_again_if_its_expiry_was_replaced() {
+fn freed_member_is_refetched_if_its_expiry_was_replaced() {
     let mut nodes = [Node::new(1), Node::new(2)];
     write(&mut nodes[0], 1, key(), Some(Value::new("0").expiring(at(5 * SECOND))));
     let added = write(&mut nodes[0], 3, member("a"), Some(Value::nothing()));
@@ -235,11 +235,11 @@ fn a_freed_member_is_fetched_again_if_its_expiry_was_replaced() {
     assert!(nodes.iter().all(|node| node.is_alive(at(31 * SECOND))));
 }
 
-/// In one story the second node is cut off, and the first one is told nothing. In the other, the second node also extends the
-/// key. The first node cannot tell them apart. It frees the member in the first story, or expiry would free no memory while any
-/// node is down. So it does in the second one. Then no node has the member, and no merge rule can bring it back.
+/// Two scenarios: the second node is partitioned, and in one of them it also extends the key. The first node
+/// cannot tell them apart. It must free the member when there is no extension, or expiry would free no memory
+/// while any node is down. So it frees the member in both. Then no node has it, and no merge rule can restore it.
 #[test]
-fn a_change_that_was_freed_on_one_side_cannot_outlive_an_extension_on_the_other() {
+fn write_freed_on_one_side_is_lost_despite_extension_on_other() {
     let cut_off = |is_extended: bool| {
         let mut nodes = [Node::new(1), Node::new(2)];
         let old = write(&mut nodes[0], 1, member("old"), Some(Value::new("v")));
@@ -262,7 +262,7 @@ fn a_change_that_was_freed_on_one_side_cannot_outlive_an_extension_on_the_other(
 }
 
 #[test]
-fn a_replay_does_not_bring_back_a_forgotten_value_for_a_late_extension() {
+fn replay_does_not_revive_collected_value_after_late_extension() {
     let [mut node, mut away] = [Node::new(1), Node::new(2)];
     let session = write(&mut node, 1, key(), Some(Value::new("v").expiring(at(5 * SECOND))));
     away.receive(session, SECOND);

@@ -1,18 +1,18 @@
 //! A random model of one stream with a consumer group, on three nodes. The rules are those of the product.
 //!
-//! The faults are those of `floors.rs`. Single entries of a commit get lost, and arrive later in any order.
+//! The faults are those of `range_tombstones.rs`. Single entries of a commit get lost, and arrive later in any order.
 
 use std::collections::BTreeSet;
 
-use lally::domain::data::Unpacked;
-use lally::domain::data::stream::{
-    Changes, Group, NewId, Pending, Stream, StreamId, StreamWriter, Trim,
-};
+use lally::domain::Unpacked;
+use lally::domain::types::stream::{Changes, Stream, StreamWriter, Trim};
+use lally::domain::types::stream::{Group, Pending};
+use lally::domain::types::stream::{NewId, StreamId};
 use lally::domain::{Content, KeyType};
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 
-use super::floors::{Variant, World, at, key};
+use super::range_tombstones::{Variant, World, at, key};
 use super::seeds;
 
 const DAY: u64 = 86_400_000_000_000;
@@ -38,21 +38,21 @@ impl Model {
         model.change(|stream, _, changes| {
             Group::new(stream, b"g".into()).seek(None, Some(0), changes);
         });
-        model.world.reach_horizon();
+        model.world.reach_gc_watermark();
         model
     }
 
     fn stream(&self) -> Stream {
-        Stream::of(&self.world.nodes[self.world.home].record, at(self.world.now)).unwrap()
+        Stream::of(&self.world.nodes[self.world.primary].record, at(self.world.now)).unwrap()
     }
 
     fn change<T>(&mut self, change: impl FnOnce(&Stream, &StreamWriter, &mut Changes) -> T) -> T {
         self.world.now += 5_000;
-        let (home, mut changes) = (&self.world.nodes[self.world.home], Changes::new());
+        let (primary, mut changes) = (&self.world.nodes[self.world.primary], Changes::new());
         let writer = StreamWriter {
-            id: home.writer,
+            id: primary.writer,
             now: at(self.world.now),
-            horizon: home.horizon,
+            gc_watermark: primary.gc_watermark,
             is_alone: false,
         };
         let result = change(&self.stream(), &writer, &mut changes);
@@ -74,7 +74,7 @@ impl Model {
         self.added += 1;
     }
 
-    /// Returns how many entries there were.
+    /// Delivers up to `count` entries to a random consumer, and returns how many were delivered.
     fn deliver(&mut self, count: usize) -> usize {
         let consumer = [self.world.random.random_range(0..3)];
         let numbers: Vec<_> = self.change(|stream, writer, changes| {
@@ -97,8 +97,8 @@ impl Model {
     }
 
     fn remove(&mut self, names: &[Unpacked<'_>]) {
-        let (before, home) = (self.numbers(), &self.world.nodes[self.world.home]);
-        self.world.remove_from(&home.record.collection(KeyType::Stream, at(0)).unwrap(), names);
+        let (before, primary) = (self.numbers(), &self.world.nodes[self.world.primary]);
+        self.world.remove_from(&primary.record.collection(KeyType::Stream, at(0)).unwrap(), names);
         let gone = &before - &self.numbers();
         assert_eq!(gone.len(), names.len());
         self.removed.extend(gone);
@@ -120,7 +120,7 @@ impl Model {
             52..55 => self.remove(&stream.trimmed(Trim::MaxLen(3 * count), None)),
             55..58 => self.remove(&stream.delete(vec![id], &mut Changes::new())),
             58..61 => self.world.now += DAY / 3 * count as u64,
-            61..65 => self.world.home = count - 1,
+            61..65 => self.world.primary = count - 1,
             chance => self.world.disturb(chance, count - 1),
         }
     }
@@ -152,25 +152,25 @@ fn number<'a>(mut fields: impl Iterator<Item = &'a [u8]>) -> u64 {
 }
 
 #[test]
-fn every_entry_is_delivered_and_none_is_lost_or_comes_back() {
+fn every_entry_is_delivered_and_none_is_lost_or_resurrected() {
     for seed in 0..seeds().div_ceil(2) {
         assert_eq!(Model::new(seed, Variant::AsBuilt).run(), Ok(()), "seed {seed}");
     }
 }
 
 #[test]
-fn a_run_that_continues_after_a_restart_skips_entries() {
-    let run = |seed| Model::new(seed, Variant::FloorContinuesAfterRestart).run();
+fn model_detects_skipped_entries_if_run_continues_after_restart() {
+    let run = |seed| Model::new(seed, Variant::TombstoneContinuesAfterRestart).run();
     assert!((0..1_000).any(|seed| run(seed) == Err("an entry was never delivered")));
 }
 
 #[test]
-fn entries_of_the_other_side_are_delivered_once_in_whatever_order_they_arrive() {
+fn entries_from_other_side_are_delivered_once_in_any_arrival_order() {
     for seed in 0..20 {
         let mut model = Model::new(seed, Variant::AsBuilt);
         model.world.loss = 1.0;
-        for (ms, home) in (1..=10).flat_map(|ms| [(ms, 1), (ms, 0)]) {
-            model.world.home = home;
+        for (ms, primary) in (1..=10).flat_map(|ms| [(ms, 1), (ms, 0)]) {
+            model.world.primary = primary;
             model.add(if seed % 2 == 0 { NewId::Generated } else { NewId::Within(ms) });
         }
         assert_eq!(model.deliver(100), 10);
@@ -188,7 +188,7 @@ fn entries_of_the_other_side_are_delivered_once_in_whatever_order_they_arrive() 
 }
 
 #[test]
-fn a_capped_stream_keeps_its_size_through_many_restarts() {
+fn capped_stream_stays_bounded_across_restarts() {
     let mut model = Model::new(1, Variant::AsBuilt);
     for _ in 0..30 {
         for _ in 0..10 {
@@ -200,7 +200,7 @@ fn a_capped_stream_keeps_its_size_through_many_restarts() {
         }
         assert!(model.world.nodes[0].entries().len() <= 9);
         model.world.now += 2 * DAY;
-        model.world.reach_horizon();
+        model.world.reach_gc_watermark();
         model.world.restart();
     }
     let stream = model.stream();

@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::node::{Node, Record, SECOND, at, compare, in_shares, increments, key, sync};
 
-/// What may happen.
+/// An operation or fault in a random run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Op {
     Put,
@@ -25,14 +25,14 @@ pub enum Op {
     Compare,
     Restart,
     Compact,
-    Horizon,
+    GcWatermark,
     /// The nodes exchange everything, and expire something then.
     Quiet,
     /// A node is cut off, or connected again.
     Cut,
     /// A node loses the end of its log.
     Crash,
-    /// Nothing. If it is in a mix, the others forget removals without a node that is cut off.
+    /// A marker that does nothing itself. If present, tombstones are collected without waiting for an isolated node.
     Away,
 }
 
@@ -45,29 +45,29 @@ fn ensure(holds: bool, what: Failed) -> Result<(), Failed> {
 const NODES: usize = 3;
 const ALL: [usize; NODES] = [0, 1, 2];
 
-/// The last increment whose number fits.
+/// The highest increment number that fits in the sum.
 const MAX_INCREMENTS: u32 = 30;
 
 pub struct World {
     random: StdRng,
     ops: Vec<Op>,
-    /// Each write reaches all nodes before the next operation, and every answer must be that of Redis.
+    /// If set, each write reaches all nodes before the next operation, and every result must match this Redis model.
     redis: Option<Redis>,
     nodes: Vec<Node>,
     skew: [i64; NODES],
     wall: u64,
-    /// Entries on their way, each to a node.
+    /// Entries in flight, each with its destination node.
     messages: Vec<(usize, KeyedEntry)>,
     increments: u32,
     lost: BTreeSet<u32>,
     alone: Option<usize>,
     has_rejoined: bool,
-    /// Own entries and lifetimes.
+    /// All writes to the key itself (values, tombstones and expiries), as opposed to its parts.
     statements: Vec<KeyedEntry>,
     removed_members: BTreeMap<(Key, Version), (Timestamp, usize)>,
     removed_increments: BTreeMap<u32, (Timestamp, usize)>,
-    /// What lived and what was dead where a lifetime was written.
-    lives: BTreeMap<Version, Extended>,
+    /// For each expiry entry: what was live and what was dead on the node that wrote it.
+    expiries: BTreeMap<Version, Extended>,
     last_added: BTreeMap<Key, Version>,
     last_removed: BTreeMap<Key, Version>,
 }
@@ -78,7 +78,7 @@ struct Extended {
     living: BTreeMap<Key, Version>,
     /// The increments in each share that counted, with the time when it was begun.
     shares: Vec<(Timestamp, Version, BTreeSet<u32>)>,
-    dead_members: BTreeSet<(Key, Version)>,
+    dead_nodes: BTreeSet<(Key, Version)>,
     dead_increments: BTreeSet<u32>,
 }
 
@@ -110,24 +110,24 @@ impl World {
             statements: Vec::new(),
             removed_members: BTreeMap::new(),
             removed_increments: BTreeMap::new(),
-            lives: BTreeMap::new(),
+            expiries: BTreeMap::new(),
             last_added: BTreeMap::new(),
             last_removed: BTreeMap::new(),
         }
     }
 
-    /// How long the run is.
+    /// Draws the number of steps in the run.
     pub fn draw_steps(&mut self) -> u32 {
         self.random.random_range(5..=45)
     }
 
-    /// If it `tells`, it prints what the nodes hold after each step.
+    /// Runs the model. If `tells` is true, prints the nodes' state after each step.
     pub fn run(mut self, tells: bool) -> Result<(), Failed> {
         for _ in 0..self.draw_steps() {
             let is_pause = self.random.random_range(0..100) >= 93;
             self.wall += if is_pause { 15 } else { self.random.random_range(0..=3) };
             let op = *self.ops.choose(&mut self.random).unwrap();
-            self.carry_out(op)?;
+            self.execute(op)?;
             if self.redis.is_some() {
                 self.deliver_all();
                 self.compare_with_redis()?;
@@ -206,7 +206,7 @@ impl World {
         self.alone.is_some_and(|alone| (a == alone) != (b == alone))
     }
 
-    fn carry_out(&mut self, op: Op) -> Result<(), Failed> {
+    fn execute(&mut self, op: Op) -> Result<(), Failed> {
         let node = self.random.random_range(0..NODES);
         let clock = self.clock(node);
         match op {
@@ -230,7 +230,7 @@ impl World {
                 self.wall += [0, 5, 20][self.random.random_range(0..3)];
             }
             Op::Quiet => return self.expire_quietly(),
-            Op::Horizon => return self.reach_horizon(),
+            Op::GcWatermark => return self.reach_gc_watermark(),
             _ => self.write_as_client(node, op),
         }
         Ok(())
@@ -245,10 +245,10 @@ impl World {
         let is_alive = self.nodes[node].is_alive(now);
         if matches!(op, Op::AddMember | Op::Increment)
             && !is_alive
-            && let Some(lifetime) = self.nodes[node].record.life().next(now)
+            && let Some(expiry) = self.nodes[node].record.incarnation().next(now)
         {
-            self.lives.insert(version, Extended::default());
-            self.write(node, key(), Entry::live(version, lifetime));
+            self.expiries.insert(version, Extended::default());
+            self.write(node, key(), Entry::live(version, expiry));
             self.note(|redis| redis.until = None);
             version = self.nodes[node].stamp(0);
         }
@@ -318,7 +318,7 @@ impl World {
         }
     }
 
-    /// Changes how long the key lives. What lived and counted at this node has to live on.
+    /// Changes the key's expiry, and records what is live on this node and must therefore survive.
     fn extend(
         &mut self,
         node: usize,
@@ -334,22 +334,22 @@ impl World {
         let parts = state.parts.iter().filter(|(part, _)| part.share().is_none());
         let members = parts.filter(|(_, entry)| entry.value().is_some());
         let members = members.map(|(member, entry)| (member.clone(), entry.version));
-        let lifetime = self.nodes[node].record.lifetime(until, now, self.nodes[node].horizon);
+        let expiry = self.nodes[node].record.expiry(until, now, self.nodes[node].gc_watermark);
         let extended = Extended {
             // A lost value is not read, but may come back.
-            dead_members: members
-                .filter(|(_, it)| !state.life().includes(it.timestamp, now))
+            dead_nodes: members
+                .filter(|(_, it)| !state.incarnation().includes(it.timestamp, now))
                 .collect(),
             dead_increments: in_shares(state).difference(counted).copied().collect(),
             shares: shares(state).filter(|(.., numbers)| numbers.is_subset(counted)).collect(),
             living: living.clone(),
         };
-        self.lives.insert(version, extended);
-        self.write(node, key(), Entry::live(version, lifetime));
+        self.expiries.insert(version, extended);
+        self.write(node, key(), Entry::live(version, expiry));
         self.note(|redis| redis.until = until);
     }
 
-    /// The same in Redis. What has expired there is gone.
+    /// Applies `change` to the Redis model, after dropping the key there if it has expired.
     fn note(&mut self, change: impl FnOnce(&mut Redis)) {
         let now = self.latest_time();
         if let Some(redis) = &mut self.redis {
@@ -383,16 +383,16 @@ impl World {
         Ok(())
     }
 
-    /// The last increments of a node were not on its disk. What was on its way may arrive or not.
+    /// Crashes a node so that it loses its last increments. Those in flight may or may not arrive.
     fn crash(&mut self, node: usize) {
         let me = self.nodes[node].id;
         let shares = self.nodes[node].state.parts.clone().into_iter();
         let mine =
             shares.filter(|(part, _)| part.share().is_some_and(|share| share.node.as_u64() == me));
         for (part, held) in mine {
-            let horizon = self.nodes[node].horizon;
-            // What is behind a horizon is on disk.
-            if held.version.timestamp <= horizon {
+            let gc_watermark = self.nodes[node].gc_watermark;
+            // What is behind a GC watermark is on disk.
+            if held.version.timestamp <= gc_watermark {
                 continue;
             }
             let of_part = |record: &Record| match record {
@@ -404,7 +404,7 @@ impl World {
             let last = &older[older.len().saturating_sub(3)..];
             let kept =
                 last.choose(&mut self.random).copied().filter(|_| self.random.random_bool(0.7));
-            if kept.is_none() && part.share().unwrap().begun <= horizon {
+            if kept.is_none() && part.share().unwrap().begun <= gc_watermark {
                 continue;
             }
             self.nodes[node].log.retain(|record| of_part(record).is_none_or(|at| Some(at) <= kept));
@@ -420,13 +420,13 @@ impl World {
     /// Ends the isolation of a node. If the others have forgotten removals meanwhile, it joins again.
     fn connect(&mut self) {
         let Some(alone) = self.alone.take() else { return };
-        let horizon = self.nodes.iter().map(|node| node.horizon).max().unwrap();
-        if horizon <= self.nodes[alone].horizon {
+        let gc_watermark = self.nodes.iter().map(|node| node.gc_watermark).max().unwrap();
+        if gc_watermark <= self.nodes[alone].gc_watermark {
             return;
         }
         self.has_rejoined = true;
-        // It gives in.
-        let counts = |(time, by): &(Timestamp, usize)| *by != alone || *time > horizon;
+        // The node does a full resync, so its own deletes from before the GC watermark no longer count.
+        let counts = |(time, by): &(Timestamp, usize)| *by != alone || *time > gc_watermark;
         self.removed_members.retain(|_, removed| counts(removed));
         self.removed_increments.retain(|_, removed| counts(removed));
         let other = self.nodes[(alone + 1) % NODES].clone();
@@ -434,7 +434,7 @@ impl World {
         self.nodes[alone].join_again(&other, clock);
     }
 
-    /// Nodes that hold the same still do when something expires, whoever frees it first, without a message.
+    /// Checks that converged nodes stay equal without any message when something expires and is freed.
     fn expire_quietly(&mut self) -> Result<(), Failed> {
         if self.alone.is_none() && sync(&mut self.nodes, &ALL, self.wall * SECOND) {
             let clock = (self.wall + self.random.random_range(0..=12)) * SECOND;
@@ -448,23 +448,23 @@ impl World {
         Ok(())
     }
 
-    fn reach_horizon(&mut self) -> Result<(), Failed> {
-        let horizon = (self.wall - 6) * SECOND;
+    fn reach_gc_watermark(&mut self) -> Result<(), Failed> {
+        let gc_watermark = (self.wall - 6) * SECOND;
         let here: Vec<_> = ALL.into_iter().filter(|node| Some(*node) != self.alone).collect();
         let is_complete = here.len() == NODES || self.ops.contains(&Op::Away);
         if !is_complete
-            || at(horizon) <= self.nodes[here[0]].horizon
+            || at(gc_watermark) <= self.nodes[here[0]].gc_watermark
             || !sync(&mut self.nodes, &here, self.wall * SECOND)
         {
             return Ok(());
         }
         for node in &here {
-            self.nodes[*node].certify(horizon);
+            self.nodes[*node].certify(gc_watermark);
         }
         let first = self.nodes[here[0]].prints();
         ensure(
             here.iter().all(|node| self.nodes[*node].prints() == first),
-            "a horizon makes nodes differ",
+            "a GC watermark makes nodes differ",
         )
     }
 
@@ -482,7 +482,7 @@ impl World {
         let seen = |node: &Node, at| (node.living(at), node.counted(at));
         let before = seen(&self.nodes[0], at(now));
         self.nodes.iter_mut().for_each(|node| node.certify(now - 1));
-        ensure(seen(&self.nodes[0], at(now)) == before, "a horizon changes what is read")?;
+        ensure(seen(&self.nodes[0], at(now)) == before, "a GC watermark changes what is read")?;
         let lost = self.nodes[0].lost();
         self.nodes[0].restart();
         // The log may still have them.
@@ -491,9 +491,9 @@ impl World {
         let end = now + 300 * SECOND;
         self.nodes[1].certify(end);
         // A lost value waits for a node that has it, for as long as it would live.
-        let lives = self.nodes[1].is_alive(at(end)) || self.nodes[1].awaits_lost_value(at(end));
+        let is_live = self.nodes[1].is_alive(at(end)) || self.nodes[1].awaits_lost_value(at(end));
         let left = &self.nodes[1].state;
-        let is_clean = !left.entries().any(Entry::is_tombstone) && (lives || left.is_empty());
+        let is_clean = !left.entries().any(Entry::is_tombstone) && (is_live || left.is_empty());
         ensure(is_clean, "something is left for ever")
     }
 
@@ -503,7 +503,7 @@ impl World {
         for ((member, version), (at, _)) in &self.removed_members {
             // If it was added anew, and that expired on one side, the other side may have the older one.
             let is_back = living.get(member) == Some(version);
-            let was_added = !self.lives.is_empty() && self.last_added[member].timestamp > *at;
+            let was_added = !self.expiries.is_empty() && self.last_added[member].timestamp > *at;
             ensure(!is_back || was_added, "what was removed is back")?;
         }
         let is_back = |number: &u32| counted.contains(number);
@@ -511,8 +511,8 @@ impl World {
         let mut statements: Vec<_> = self.statements.iter().collect();
         statements.sort_by_key(|write| {
             let version = write.entry.version;
-            // A value covers a lifetime with the same timestamp.
-            (version.timestamp, !self.lives.contains_key(&version), version)
+            // A value covers an expiry with the same timestamp.
+            (version.timestamp, !self.expiries.contains_key(&version), version)
         });
         let Some(last) = statements.last() else {
             let expected = (0..self.increments).filter(|number| !self.lost.contains(number));
@@ -521,21 +521,21 @@ impl World {
         };
         let until = last.entry.until();
         let has_ended = until.is_some_and(|until| until <= now);
-        if self.has_rejoined && last.entry.version.timestamp <= node.horizon {
+        if self.has_rejoined && last.entry.version.timestamp <= node.gc_watermark {
             return Ok(());
         }
         if has_ended {
             let is_new = |version: &Version| Some(version.timestamp) >= until;
             ensure(living.values().all(is_new), "what has expired is read")?;
         }
-        let Some(extended) = self.lives.get(&last.entry.version) else {
+        let Some(extended) = self.expiries.get(&last.entry.version) else {
             let has_value = last.entry.value().is_some() && !has_ended;
             return ensure(living.contains_key(&key()) == has_value, "the value is wrong");
         };
         self.check_extended(extended, (&living, &counted), has_ended)
     }
 
-    /// What the node held that extended the key lives on, and what had expired there does not.
+    /// Checks that data that was live on the node that extended the key survives, and that expired data does not.
     fn check_extended(
         &self,
         extended: &Extended,
@@ -543,14 +543,16 @@ impl World {
         has_ended: bool,
     ) -> Result<(), Failed> {
         let is_dead = |(member, version): &(Key, Version)| living.get(member) != Some(version);
-        ensure(extended.dead_members.iter().all(is_dead), "an earlier life is back")?;
+        ensure(extended.dead_nodes.iter().all(is_dead), "an earlier incarnation is back")?;
         let is_back = !extended.dead_increments.is_disjoint(counted);
-        ensure(!is_back, "increments of an earlier life are back")?;
+        ensure(!is_back, "increments of an earlier incarnation are back")?;
         if has_ended || self.has_rejoined {
             return Ok(());
         }
-        let own =
-            self.statements.iter().filter(|write| !self.lives.contains_key(&write.entry.version));
+        let own = self
+            .statements
+            .iter()
+            .filter(|write| !self.expiries.contains_key(&write.entry.version));
         let own = own.map(|write| write.entry.version).max();
         let held: &KeyState = &self.nodes[0].state;
         for (cell, version) in &extended.living {
@@ -559,13 +561,13 @@ impl World {
             let was_removed = self.last_removed.get(cell).is_some_and(|removed| removed > version);
             let entry = if cell.is_part() { held.parts.get(cell) } else { held.own.as_ref() };
             let is_newer = entry.is_some_and(|entry| entry.version > *version);
-            let lives_on = living.get(cell) == Some(version) || is_newer;
-            ensure(lives_on || was_replaced || was_removed, "an extended key has lost something")?;
+            let survives = living.get(cell) == Some(version) || is_newer;
+            ensure(survives || was_replaced || was_removed, "an extended key has lost something")?;
         }
         for (begun, written, numbers) in &extended.shares {
             let was_replaced = own.is_some_and(|own| own.timestamp >= *begun);
             let is_missing = numbers.difference(counted).any(|number| !self.lost.contains(number));
-            // See `a_change_that_was_freed_on_one_side_cannot_outlive_an_extension_on_the_other`.
+            // See `write_freed_on_one_side_is_lost_despite_extension_on_other`.
             let is_newer = |(part, version): &(Key, Version)| {
                 part.share().is_some_and(|it| it.begun == *begun) && version > written
             };

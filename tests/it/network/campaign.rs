@@ -1,6 +1,6 @@
-//! A run: clients and faults for a time, then quiet, then everything is checked. And the tests.
+//! Runs clients under network faults, lets the cluster heal, then checks all promises. Also holds the tests.
 //!
-//! `make test-system` makes one short run; `make faults RUNS=10 SECONDS=60` makes many long ones and writes
+//! `make verify PARTS=faults` makes one short run; with `SIZE=full` it makes many long ones and writes
 //! their results below `docs/results`. The seed is printed; `LALLY_NET_SEED` repeats its schedule and
 //! what each client does, though not the times at which packets pass: those are the machine's.
 
@@ -17,41 +17,39 @@ use serde_json::json;
 
 use super::super::process::client::Client;
 use super::super::process::node::Node;
-use super::super::process::turn::Turn;
 use super::super::process::wait::{is, look_until};
 use super::checkers::{check, slowest};
 use super::counting::{count, wrong_counts};
 use super::faults::{schedule, suffer};
 use super::history::{Held, History};
 use super::lab::{Lab, NODES};
-use super::workload::{CLIENTS_PER_NODE, PATIENCE, Worker};
+use super::workload::{CLIENTS_PER_NODE, TIMEOUT, Worker};
 use crate::results::{self, from_env, say};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 const ARGS: [&str; 4] = ["--request-timeout", "500ms", "--anti-entropy-interval", "2s"];
-/// From the last fault until all nodes hold the same.
+/// The time allowed from the last fault until all nodes have converged.
 const HEALING: Duration = Duration::from_secs(60);
 /// Requests sent before the first answer is read, when collecting what a node holds.
 const AHEAD: usize = 64;
-/// Of the schedule of a single run, so that it is the same every time. Campaigns draw theirs.
+/// The fixed seed of a single run, so that its schedule is always the same. Campaigns use random seeds.
 const KNOWN_SEED: u64 = 17;
-/// Objections shown per promise.
+/// How many violations are shown per promise.
 const SHOWN: usize = 5;
 
-/// What came of a run.
+/// The result of one run.
 struct Outcome {
     seed: u64,
     history: History,
     /// From the last fault until all nodes were equal.
     healing: Duration,
-    /// Promises that were broken, with the objections.
+    /// The promises that were broken, each with its violations.
     broken: Vec<(&'static str, Vec<String>)>,
 }
 
 #[test]
-#[ignore = "a campaign that needs root and iproute2; run by make faults"]
-fn clients_of_a_cluster_on_a_failing_network_see_what_was_promised() {
-    let _alone = Turn::alone();
+#[ignore = "a campaign that needs root and iproute2; run by make verify PARTS=faults"]
+fn promises_hold_for_http_clients_under_network_faults() {
     let runs: u64 = from_env("LALLY_NET_RUNS").unwrap_or(1);
     let time = Duration::from_secs(from_env("LALLY_NET_SECONDS").unwrap_or(34));
     let drawn = || if runs == 1 { KNOWN_SEED } else { RandomState::new().hash_one(0) };
@@ -78,7 +76,7 @@ fn run_once(seed: u64, time: Duration, lab: &Lab) -> Outcome {
         let stop = &stop;
         let counting: Vec<_> = addresses
             .iter()
-            .map(|addr| Client::with_patience(*addr, PATIENCE))
+            .map(|addr| Client::with_timeout(*addr, TIMEOUT))
             .map(|client| scope.spawn(move || count(client, stop)))
             .collect();
         let clients: Vec<_> = (0..NODES * CLIENTS_PER_NODE)
@@ -112,7 +110,7 @@ fn run_once(seed: u64, time: Duration, lab: &Lab) -> Outcome {
         .filter(|(_, objections)| !objections.is_empty())
         .collect();
     if let Err(seen) = healed {
-        broken.push(("after faults end all members become equal by themselves", vec![seen]));
+        broken.push(("after faults end all nodes become equal by themselves", vec![seen]));
     }
     let wrong = wrong_counts(&nodes, &counted);
     if !wrong.is_empty() {
@@ -134,17 +132,17 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Whether all nodes are ready, alive and in sync for each other, and hold the same; else what not.
+/// Succeeds if all nodes are ready, see each other as alive and in sync, and have the same digest.
 fn all_equal(nodes: &[Node]) -> Result<(), String> {
     let mut digests = BTreeSet::new();
     for node in nodes {
         node.readiness()?;
         let cluster = node.cluster();
-        let members = cluster["members"].as_array().unwrap();
-        let present = members.iter().filter(|member| member["state"] != "left");
+        let peers = cluster["members"].as_array().unwrap();
+        let present = peers.iter().filter(|peer| peer["state"] != "left");
         let good = present.filter(|m| m["state"] == "alive" && m["in_sync"] == true).count();
-        let left = members.iter().filter(|member| member["state"] == "left").count();
-        is(good == NODES - 1 && good + left == members.len(), &cluster)?;
+        let left = peers.iter().filter(|peer| peer["state"] == "left").count();
+        is(good == NODES - 1 && good + left == peers.len(), &cluster)?;
         digests.insert(cluster["digest"].to_string());
     }
     is(digests.len() == 1, format!("{digests:?}"))
@@ -152,7 +150,7 @@ fn all_equal(nodes: &[Node]) -> Result<(), String> {
 
 /// The digest of a node, and its own copy of every key.
 fn held(node: &Node, keys: &BTreeSet<String>) -> Held {
-    let mut held = Held { digest: node.holdings().0, ..Held::default() };
+    let mut held = Held { digest: node.holdings().digest, ..Held::default() };
     let mut client = node.client();
     let keys: Vec<_> = keys.iter().collect();
     for batch in keys.chunks(AHEAD) {
@@ -235,8 +233,7 @@ fn history_path(seed: u64) -> PathBuf {
 
 #[test]
 #[ignore = "needs root, iproute2 and faketime; run by make test-system"]
-fn a_lab_cuts_in_one_direction_and_heals() {
-    let _turn = Turn::of_this_thread();
+fn lab_cuts_link_one_way_and_heals_it() {
     let lab = Lab::build().expect("network namespaces need root and iproute2");
     let mut nodes = vec![lab.setup(0, &ARGS).start_ready()];
     nodes.push(lab.setup(1, &ARGS).start_ready());

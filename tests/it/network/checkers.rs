@@ -1,5 +1,5 @@
-//! What must be true of a history and of what the nodes hold in the end. Each checker is a plain
-//! function that returns what it objects to; each has a test that it objects to a fabricated history.
+//! Checks on a history and on the nodes' final state. Each checker is a plain function that returns the
+//! violations it finds. Each is tested against a fabricated bad history.
 //!
 //! Where `docs/promises.md` promises less, a checker asks for less, and says so here:
 //! - A write with a quorum of one is on one node when it is acknowledged. If that node loses its
@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use super::history::{Call, End, History, Operation, Version};
 
-/// What an answer may take beyond its timeout.
+/// How much longer than its timeout a request may take.
 const GRACE: Duration = Duration::from_millis(250);
-/// For the machine, not for the product: two cores run five nodes of a debug build, their clients
-/// and perhaps a compiler; a client is woken late, and so is a timer.
+/// Extra slack for the test machine, not for the product. Two cores run five debug-build nodes, their clients
+/// and perhaps a compiler, so clients and timers wake up late.
 const LOADED_MACHINE: Duration = Duration::from_millis(750);
 
-/// All checkers, by what they hold the cluster to.
+/// Runs all checkers. Returns each promise with its violations.
 pub fn check(history: &History, timeout: Duration) -> Vec<(&'static str, Vec<String>)> {
     vec![
         ("no acknowledged write is lost", lost_writes(history)),
@@ -33,7 +33,7 @@ pub fn check(history: &History, timeout: Duration) -> Vec<(&'static str, Vec<Str
     ]
 }
 
-/// Acknowledged values that a node does not hold in the end, nor anything newer.
+/// Finds acknowledged writes for which a node ends up with neither that value nor anything newer.
 pub fn lost_writes(history: &History) -> Vec<String> {
     let mut found = Vec::new();
     for (key, operations) in history.by_key() {
@@ -76,10 +76,10 @@ pub fn resurrections(history: &History) -> Vec<String> {
     found
 }
 
-/// Values that nobody wrote to this key (or wrote later, or was told that nothing was done), and
-/// versions above the one that their write was acknowledged with.
+/// Finds values that were never written to the key, were written only later, or whose write was rejected. Also
+/// finds versions above the one that their write was acknowledged with.
 ///
-/// A lower one is right: a write that meets something newer is stamped again.
+/// A lower version is valid: a write that meets a newer entry is stamped again.
 pub fn inventions(history: &History) -> Vec<String> {
     let mut found = Vec::new();
     for (key, operations) in history.by_key() {
@@ -204,8 +204,8 @@ fn was_silent(history: &History, operation: &Operation) -> bool {
     })
 }
 
-/// Whether an acknowledgement must be kept: with a majority always; with one node, if that did not
-/// lose its disk afterwards.
+/// Whether an acknowledged write must survive. A majority write always must. A write with a quorum of one must,
+/// unless its node lost its disk afterwards.
 fn counts(history: &History, operation: &Operation) -> bool {
     let lost = history
         .troubles
@@ -214,7 +214,7 @@ fn counts(history: &History, operation: &Operation) -> bool {
     operation.is_firm() || operation.succeeded() && !lost
 }
 
-/// Whether this operation can be why the value of `add` was absent at a time.
+/// Whether `operation` is a delete that can explain why the value of `add` was absent at time `at`.
 fn may_have_removed(operation: &Operation, add: &Operation, at: Duration) -> bool {
     let newer = match operation.version() {
         Some(version) => Some(version) > add.version(),
@@ -223,8 +223,8 @@ fn may_have_removed(operation: &Operation, add: &Operation, at: Duration) -> boo
     operation.call == Call::Remove && !operation.failed() && operation.began <= at && newer
 }
 
-/// Whether a removal was of this value: its version is newer, or, where it had none, its value was
-/// certainly written before.
+/// Whether `removal` deleted this value. It did if its version is newer or, if it has no version, the value was
+/// certainly written before it.
 fn was_removed(
     operations: &[&Operation],
     value: &str,

@@ -1,4 +1,4 @@
-//! Every checker objects to a history in which its promise is broken, and to none that is right.
+//! Each checker must reject a history that breaks its promise, and accept a valid one.
 
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ fn wiped(node: usize, time: u64) -> Trouble {
 }
 
 #[test]
-fn a_right_history_meets_no_objection() {
+fn valid_history_has_no_violations() {
     let right = history(
         vec![
             add(1, "a", "1"),
@@ -90,7 +90,7 @@ fn a_right_history_meets_no_objection() {
 }
 
 #[test]
-fn a_lost_write_is_noticed_unless_its_only_node_was_wiped() {
+fn lost_write_is_detected_unless_its_only_node_was_wiped() {
     assert_eq!(lost_writes(&history(vec![add(1, "a", "1")], None)).len(), 5);
     let older = vec![add(1, "a", "1"), add(2, "b", "2")];
     assert_eq!(lost_writes(&history(older, Some(("a", "1")))).len(), 5);
@@ -113,7 +113,7 @@ fn a_lost_write_is_noticed_unless_its_only_node_was_wiped() {
 }
 
 #[test]
-fn a_write_that_one_node_lacks_is_lost_and_a_difference() {
+fn write_missing_on_one_node_is_reported_as_lost_and_divergent() {
     let mut history = history(vec![add(1, "a", "1")], Some(("a", "1")));
     history.held[3] = held(None);
     assert_eq!(lost_writes(&history).len(), 1);
@@ -122,7 +122,7 @@ fn a_write_that_one_node_lacks_is_lost_and_a_difference() {
 }
 
 #[test]
-fn a_removed_key_that_comes_back_is_noticed() {
+fn resurrected_key_is_detected() {
     let removed = vec![add(1, "a", "1"), remove(2, Some("2"))];
     assert_eq!(resurrections(&history(removed, Some(("a", "1")))).len(), 5);
     let nameless = vec![add(1, "a", "1"), remove(2, None)];
@@ -132,9 +132,9 @@ fn a_removed_key_that_comes_back_is_noticed() {
 }
 
 #[test]
-fn an_invented_value_is_noticed() {
+fn invented_value_is_detected() {
     let read = |found| history(vec![add(1, "a", "2"), get(2, Some(found))], Some(("a", "2")));
-    assert_eq!(inventions(&read(("b", "2"))).len(), 1, "nobody wrote it");
+    assert_eq!(inventions(&read(("b", "2"))).len(), 1, "it was never written");
     assert_eq!(inventions(&read(("a", "3"))).len(), 1, "not in this version");
     assert_eq!(inventions(&read(("a", "1"))).len(), 0, "stamped again later");
     let early = history(vec![get(1, Some(("a", "2"))), add(2, "a", "2")], Some(("a", "2")));
@@ -142,11 +142,11 @@ fn an_invented_value_is_noticed() {
     let refused = with(add(1, "a", "1"), Quorum::Majority, End::Fail("overloaded".into()));
     assert_eq!(inventions(&history(vec![refused], Some(("a", "1")))).len(), 5, "nothing was done");
     let gone = firm(Call::Remove, 1, Some("b"), Some("1"));
-    assert_eq!(inventions(&history(vec![gone], None)).len(), 1, "removed what nobody wrote");
+    assert_eq!(inventions(&history(vec![gone], None)).len(), 1, "removed what was never written");
 }
 
 #[test]
-fn a_stale_read_is_noticed() {
+fn stale_read_is_detected() {
     let stale = vec![add(1, "a", "1"), add(2, "b", "2"), get(3, Some(("a", "1")))];
     assert_eq!(stale_reads(&history(stale.clone(), None)).len(), 1);
     assert_eq!(stale_reads(&history(vec![add(1, "a", "1"), get(2, None)], None)).len(), 1);
@@ -171,7 +171,7 @@ fn a_stale_read_is_noticed() {
 }
 
 #[test]
-fn a_version_that_does_not_grow_is_noticed() {
+fn non_increasing_version_is_detected() {
     for (second, objections) in [("1", 1), ("2", 1), ("3", 0)] {
         let writes = vec![add(1, "a", "2"), add(2, "b", second)];
         assert_eq!(versions_that_shrink(&history(writes, None)).len(), objections, "{second}");
@@ -179,7 +179,7 @@ fn a_version_that_does_not_grow_is_noticed() {
 }
 
 #[test]
-fn a_request_that_outlives_its_timeout_is_noticed_unless_its_node_was_silent() {
+fn overdue_request_is_detected_unless_its_node_was_unavailable() {
     let mut slow = history(vec![add(1, "a", "1")], None);
     slow.operations[0].ended = at(1) + Duration::from_millis(1900);
     assert!(overlong(&slow, TIMEOUT).is_empty(), "within what a busy machine costs");

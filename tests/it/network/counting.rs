@@ -11,7 +11,7 @@ use serde_json::json;
 use super::super::process::client::{Client, JSON};
 use super::super::process::node::Node;
 
-/// The rate of the load.
+/// The pause between one client's increments.
 const BETWEEN_INCREMENTS: Duration = Duration::from_millis(20);
 
 /// How many increments were acknowledged, and how many may have happened.
@@ -21,7 +21,7 @@ pub struct Counted {
     unknown: u64,
 }
 
-/// Counts until it is told to stop.
+/// Increments the counter until `stop` is set.
 pub fn count(mut client: Client, stop: &AtomicBool) -> Counted {
     let mut counted = Counted::default();
     let body = json!({ "key": "count", "quorum": "majority" }).to_string();
@@ -37,7 +37,7 @@ pub fn count(mut client: Client, stop: &AtomicBool) -> Counted {
     counted
 }
 
-/// What is wrong in the end with the count of each node.
+/// Describes each node whose final count is outside the possible range.
 pub fn wrong_counts(nodes: &[Node], of_all: &[Counted]) -> Vec<String> {
     let acknowledged: u64 = of_all.iter().map(|counted| counted.acknowledged).sum();
     let unknown: u64 = of_all.iter().map(|counted| counted.unknown).sum();

@@ -1,13 +1,12 @@
-//! What is done to the cluster, and the schedule of it, which follows from a seed alone.
+//! The faults that are injected into the cluster, and their schedule, which depends only on a seed.
 //!
 //! A step is something done to the network, something done to a process, or both at once; it heals
 //! itself before the next one begins. A round has every fault in a random order, so a short run has
 //! all of them.
 //!
-//! Two things wait for the cluster before the next step: a node that lost its disk, and one that
-//! was restarted gracefully, are let in again over a whole network first. A majority can lose a
-//! write only if several of its nodes lose their disks at the same time, and no database with
-//! majorities claims otherwise; what nodes that left count for is another matter than faults.
+//! After a disk wipe or a graceful restart, the next step waits until the node has rejoined over a healthy
+//! network. A majority write can only be lost if several of its nodes lose their disks at the same time, and no
+//! quorum-based database promises otherwise. How nodes that left count for quorums is not tested here.
 
 use std::fs;
 use std::ops::Range;
@@ -24,11 +23,11 @@ use super::history::Trouble;
 use super::lab::{Lab, NODES};
 
 const FLAP: Duration = Duration::from_millis(300);
-/// How long a wiped node reaches only those that lack what it had acknowledged.
+/// How long a wiped node can reach only the peers that are missing the writes it had acknowledged.
 const TEMPTATION: Duration = Duration::from_millis(1_500);
-/// Of the first step of a round, and another: until members are believed down, which takes 3.2 s.
+/// The length of a round's first step, and of a wipe during a cut. It exceeds the 3.2 s to declare a node down.
 const LONG_MS: Range<u64> = 4_000..5_500;
-/// The other thirteen; a round never takes more than 34 s.
+/// The length of the other thirteen steps. A round never takes more than 34 s.
 const SHORT_MS: Range<u64> = 800..1_700;
 
 /// Something done to the network between nodes; clients reach all nodes meanwhile, except over a
@@ -39,23 +38,23 @@ pub enum Cut {
     Halves(usize),
     /// One node alone.
     Isolate(usize),
-    /// What the first sends the second does not arrive; the other way it does.
+    /// Packets from the first node to the second are dropped. The other direction works.
     OneWay(usize, usize),
-    /// The cable of a node goes in and out.
+    /// The node's link goes down and up repeatedly.
     Flapping(usize),
     /// Two halves of two nodes that do not reach each other, and one node that reaches all.
     Bridge(usize),
 }
 
-/// Something done to a process.
+/// A fault that hits a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Harm {
     /// SIGSTOP, SIGCONT.
     Pause(usize),
     /// SIGKILL, and started again.
     Kill(usize),
-    /// SIGKILL, and started again without its data directory. With halves it is killed
-    /// at their end, and comes back on the side of those that lack what it acknowledged.
+    /// SIGKILL, then a restart without the data directory. With `Halves`, the node is killed at the end of the cut
+    /// and returns on the side that is missing the writes it acknowledged.
     Wipe(usize),
     /// SIGTERM and a start, node by node.
     Rolling,
@@ -70,14 +69,14 @@ pub struct Step {
     pub length: Duration,
 }
 
-/// The schedule of a run: as many steps as have room in this time, in whole rounds but for the last.
+/// The schedule of a run: as many steps as fit in `time`. Only the last round may be incomplete.
 pub fn schedule(seed: u64, time: Duration) -> Vec<Step> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut steps = Vec::new();
     let mut left = time;
     loop {
         for (i, (cut, harm)) in round(&mut random).into_iter().enumerate() {
-            // Whoever takes the place of a member must be believed: that one has to be down.
+            // A replacement node is accepted only once the old node is seen as down.
             let moved = matches!((cut, harm), (Some(_), Some(Harm::Wipe(_))));
             let long = i == 0 || moved;
             let length = random.random_range(if long { LONG_MS } else { SHORT_MS });
@@ -135,8 +134,8 @@ impl Cut {
     }
 }
 
-/// Does the step, heals it, and says what it was. Nodes that it ends are started again with the
-/// same addresses.
+/// Injects the step's faults, heals them, and returns a record of it. Stopped nodes are restarted at the same
+/// addresses.
 pub fn suffer(step: Step, lab: &Lab, nodes: &mut [Node], start: Instant) -> Trouble {
     let began = start.elapsed();
     let until = Instant::now() + step.length;
@@ -169,7 +168,7 @@ pub fn suffer(step: Step, lab: &Lab, nodes: &mut [Node], start: Instant) -> Trou
         let other_side = Cut::Halves((node + 1) % NODES);
         lab.connect(|from, to| other_side.reaches(from, to));
         wipe(lab, nodes, node);
-        // With whom it may not make a majority: how long it is tempted to.
+        // Give the wiped node time to wrongly form a majority with these peers.
         thread::sleep(TEMPTATION);
     }
     lab.connect(|_, _| true);
@@ -194,7 +193,7 @@ pub fn suffer(step: Step, lab: &Lab, nodes: &mut [Node], start: Instant) -> Trou
 }
 
 impl Step {
-    /// Nodes that cannot answer all of their clients while it lasts.
+    /// The nodes that cannot reply to all their clients during this step.
     fn silent(self) -> Vec<usize> {
         let unplugged = if let Some(Cut::Flapping(node)) = self.cut { Some(node) } else { None };
         let harmed = match self.harm {
@@ -217,7 +216,7 @@ fn flap(lab: &Lab, node: usize, until: Instant) {
     lab.plug(node, true);
 }
 
-/// Starts a node that was killed without its data directory.
+/// Deletes the data directory of a killed node, and restarts the node.
 fn wipe(lab: &Lab, nodes: &mut [Node], node: usize) {
     fs::remove_dir_all(nodes[node].setup().data_dir()).unwrap();
     nodes[node].restart_as(|setup| lab.seeded(setup, node));
@@ -232,7 +231,7 @@ fn roll(nodes: &mut [Node]) {
 }
 
 #[test]
-fn a_schedule_follows_from_its_seed_and_a_round_has_every_fault() {
+fn schedule_is_deterministic_and_round_contains_every_fault() {
     let long = Duration::from_secs(100);
     assert_eq!(schedule(7, long), schedule(7, long));
     assert_ne!(schedule(7, long), schedule(8, long));
@@ -254,7 +253,7 @@ fn a_schedule_follows_from_its_seed_and_a_round_has_every_fault() {
 }
 
 #[test]
-fn cuts_separate_whom_they_say() {
+fn each_cut_blocks_expected_links() {
     let reached = |cut: Cut| {
         (0..NODES)
             .map(|from| {

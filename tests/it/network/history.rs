@@ -34,7 +34,7 @@ pub enum Quorum {
 pub enum End {
     /// `success`, with the value and version of the answer.
     Ok { value: Option<String>, version: Option<Version> },
-    /// Nothing was done: the node said so, or was not reached.
+    /// The operation had no effect: the node rejected it, or could not be reached.
     Fail(String),
     /// It may have happened, or may happen yet: `partial`, or no answer.
     Info(String),
@@ -119,7 +119,7 @@ impl Operation {
     }
 }
 
-/// A time during which something was wrong.
+/// A fault and the period during which it was active.
 #[derive(Debug, Clone)]
 pub struct Trouble {
     pub what: String,
@@ -131,7 +131,7 @@ pub struct Trouble {
     pub wiped: Option<usize>,
 }
 
-/// What a node holds when all is over: `None` of a key it does not have.
+/// A node's final state. A key that the node does not have maps to `None`.
 #[derive(Debug, Clone, Default)]
 pub struct Held {
     pub digest: String,
@@ -140,10 +140,10 @@ pub struct Held {
 
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// In the order in which they began.
+    /// All operations, ordered by start time.
     pub operations: Vec<Operation>,
     pub troubles: Vec<Trouble>,
-    /// By node.
+    /// The final state of each node.
     pub held: Vec<Held>,
 }
 
@@ -187,7 +187,7 @@ fn nanoseconds(time: Duration) -> u64 {
 }
 
 #[test]
-fn a_history_is_written_in_the_order_of_time_with_every_event() {
+fn saved_history_has_every_event_in_time_order() {
     let operation = |process, began, ended, end| Operation {
         process,
         node: 0,

@@ -3,7 +3,7 @@
 //!
 //! Every node knows its neighbours by fixed entries instead of ARP. So packets in one direction
 //! between two nodes are dropped, silently as by an unplugged switch, by an entry with a hardware
-//! address that nobody has. That needs nothing of the kernel but namespaces, veth and bridge: no
+//! address that is unused. That needs nothing of the kernel but namespaces, veth and bridge: no
 //! packet filter, no traffic control. Names carry the process id and a number, and addresses are taken
 //! from a range for measurements (RFC 2544), so labs do not meet.
 
@@ -26,13 +26,13 @@ const HTTP_PORT: u16 = 3000;
 const RANGE: u32 = 0xC612_0000;
 const PARTS: u32 = 1 << 14;
 const PREFIX: u32 = 29;
-/// The hardware address of nobody.
-const NOBODY: &str = "02:4c:00:00:de:ad";
+/// A MAC address that no device has. Packets sent to it are dropped.
+const UNUSED_ADDR: &str = "02:4c:00:00:de:ad";
 
 /// How many labs this process has built.
 static BUILT: Mutex<u32> = Mutex::new(0);
 
-/// The network, until dropped.
+/// The test network. It is torn down on drop.
 pub struct Lab {
     name: String,
     base: u32,
@@ -40,7 +40,7 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Builds the network, or says why that is not possible here. What was built is removed again.
+    /// Builds the network. On failure, removes what was built and returns the reason.
     pub fn build() -> Result<Self, String> {
         let owner = fs::metadata("/proc/self").map_err(|error| error.to_string())?.uid();
         if owner != 0 {
@@ -110,12 +110,11 @@ impl Lab {
     }
 
     fn neighbour(&self, node: usize, reachable: bool) -> String {
-        let hardware = if reachable { hardware(node) } else { NOBODY.to_owned() };
+        let hardware = if reachable { hardware(node) } else { UNUSED_ADDR.to_owned() };
         format!("neigh replace {} lladdr {hardware} dev eth0 nud permanent", self.address(node))
     }
 
-    /// How this node is run: bound to its address; every other one is its seed, but it founds the
-    /// cluster if it is the first.
+    /// The setup for `node`, bound to its address. Node 0 founds the cluster. The others use all peers as seeds.
     pub fn setup(&self, node: usize, args: &[&str]) -> Setup {
         let address = self.address(node).to_string();
         let mut setup = system_clock::own(Setup::new())
@@ -130,7 +129,7 @@ impl Lab {
         setup
     }
 
-    /// With all other nodes as seeds.
+    /// Returns `setup` with all other nodes as its seeds.
     pub fn seeded(&self, setup: Setup, node: usize) -> Setup {
         let others = (0..NODES).filter(|other| *other != node);
         others.fold(setup.without_seeds(), |setup, other| {
@@ -189,7 +188,7 @@ fn ip(args: &[&str]) -> Result<String, String> {
     Err(format!("ip {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim()))
 }
 
-/// Several commands of `ip` in a namespace, by one process.
+/// Runs several `ip` commands in `namespace`, in one process.
 fn batch<S: AsRef<str>>(namespace: &str, commands: &[S]) -> Result<(), String> {
     let lines: Vec<_> = commands.iter().map(AsRef::as_ref).collect();
     let lines = lines.join("\n") + "\n";

@@ -1,19 +1,18 @@
 //! Whether Redis clients can tell a cluster from one server when its network fails.
 //!
-//! `make faults` runs the campaign. It leaves out lost disks and wrong clocks, because the promises of the home
-//! node need majorities that keep their data, and clocks within `max_clock_drift`.
+//! `make verify PARTS=faults` runs the campaign. It leaves out lost disks and wrong clocks, because the promises of the primary
+//! need majorities that keep their data, and clocks within `max_clock_drift`.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use super::super::process::node::Node;
-use super::super::process::one_server::{MAJORITY, connect, home, wait_home, wait_writable};
+use super::super::process::one_server::{MAJORITY, connect, primary, wait_primary, wait_writable};
 use super::super::process::redis::id;
 use super::super::process::redis_client::Reply;
 use super::super::process::redis_load::Load;
 use super::super::process::ring;
-use super::super::process::turn::Turn;
-use super::super::process::wait::{PATIENCE, eventually, is};
+use super::super::process::wait::{TIMEOUT, eventually, is};
 use super::faults::{Cut, Harm, Step, schedule, suffer};
 use super::lab::{Lab, NODES};
 use crate::results::{self, from_env, say};
@@ -24,7 +23,7 @@ const ARGS: [&str; 4] = ["--redis-port", "6379", "--anti-entropy-interval", "2s"
 /// Longer than a failover would take.
 const ONE_WAY_CUT: Duration = Duration::from_secs(3);
 
-/// What came of a run.
+/// The result of one run.
 struct Outcome {
     seed: u64,
     quorum: &'static str,
@@ -51,17 +50,16 @@ fn lab() -> Lab {
     Lab::build().expect("network namespaces need root and iproute2")
 }
 
-/// Three nodes, of which the first is the home node.
+/// Three nodes, of which the first is the primary.
 fn three(lab: &Lab, args: &[&str]) -> Vec<Node> {
     let nodes: Vec<_> =
         (0..3).map(|node| lab.setup(node, &[&ARGS, args].concat()).start_ready()).collect();
     ring::wait_joined(&nodes);
-    assert_eq!(wait_home(&nodes).0, 0);
+    assert_eq!(wait_primary(&nodes).0, 0);
     nodes
 }
 
 fn cut_one_link(args: &[&str]) {
-    let _turn = Turn::of_this_thread();
     let lab = lab();
     let nodes = three(&lab, args);
     let mut clients = [0, 2].map(|node| connect(&nodes[node]));
@@ -79,7 +77,7 @@ fn cut_one_link(args: &[&str]) {
             assert_eq!(clients[lock % 2].call(&command), Reply::text("OK"));
             assert_eq!(clients[1 - lock % 2].call(&command), Reply::Nothing);
         }
-        assert_eq!(wait_home(&nodes).0, 0);
+        assert_eq!(wait_primary(&nodes).0, 0);
     };
     compete();
     lab.connect(|_, _| true);
@@ -89,20 +87,19 @@ fn cut_one_link(args: &[&str]) {
 
 #[test]
 #[ignore = "needs root, iproute2 and faketime; run by make test-system"]
-fn one_cut_link_makes_no_second_home_node() {
+fn one_cut_link_creates_no_second_primary() {
     cut_one_link(&[]);
 }
 
 #[test]
 #[ignore = "needs root, iproute2 and faketime; run by make test-system"]
-fn with_majorities_one_cut_link_gives_no_lock_two_holders() {
+fn majority_quorum_keeps_lock_exclusive_with_one_cut_link() {
     cut_one_link(&MAJORITY);
 }
 
 #[test]
 #[ignore = "needs root, iproute2 and faketime; run by make test-system"]
-fn after_a_partition_integer_increments_add_up_and_the_last_float_increment_wins() {
-    let _turn = Turn::of_this_thread();
+fn network_partition_sums_integer_increments_and_last_float_wins() {
     let lab = lab();
     let nodes = three(&lab, &[]);
     let add = |node: &Node, amount: i64| {
@@ -120,14 +117,14 @@ fn after_a_partition_integer_increments_add_up_and_the_last_float_increment_wins
     assert_eq!(add(&nodes[0], 0).call("WAIT 2 0"), Reply::Number(2));
 
     lab.connect(|from, to| Cut::Isolate(2).reaches(from, to));
-    eventually("the isolated node is its own home node", PATIENCE, || {
-        home(&nodes[2]).and_then(|(home, _)| is(home == id(&nodes[2]), &home))
+    eventually("the isolated node is its own primary", TIMEOUT, || {
+        primary(&nodes[2]).and_then(|(primary, _)| is(primary == id(&nodes[2]), &primary))
     });
     add(&nodes[0], 3);
     add(&nodes[2], 4);
     lab.connect(|_, _| true);
     ring::wait_equal(&nodes);
-    wait_home(&nodes);
+    wait_primary(&nodes);
     for mut client in nodes.iter().map(connect) {
         let reads = ["GET integer", "HGET hash field", "GET float", "ZSCORE scores member"];
         assert_eq!(reads.map(|read| client.call(read)), ["7", "7", "4", "4"].map(Reply::text));
@@ -135,9 +132,8 @@ fn after_a_partition_integer_increments_add_up_and_the_last_float_increment_wins
 }
 
 #[test]
-#[ignore = "a campaign that needs root, iproute2 and faketime; run by make faults"]
-fn redis_clients_on_a_failing_network_see_what_was_promised() {
-    let _alone = Turn::alone();
+#[ignore = "a campaign that needs root, iproute2 and faketime; run by make verify PARTS=faults"]
+fn promises_hold_for_redis_clients_under_network_faults() {
     let runs: u64 = from_env("LALLY_NET_RUNS").unwrap_or(1);
     let time = Duration::from_secs(from_env("LALLY_NET_SECONDS").unwrap_or(34));
     let first: u64 = from_env("LALLY_NET_SEED").unwrap_or_else(|| RandomState::new().hash_one(0));
@@ -158,18 +154,18 @@ fn redis_clients_on_a_failing_network_see_what_was_promised() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
-/// First the faults that no client may notice with any quorum. Then all faults for `time`, with these promises.
+/// Injects the faults that must be invisible with any quorum, then all faults for `time`, checking `promises`.
 fn run_once(seed: u64, time: Duration, quorum: &'static str, promises: Promises) -> Outcome {
     let lab = lab();
     let mut nodes =
         lab.start(&[ARGS, ["--read-quorum", quorum, "--write-quorum", quorum]].concat());
     ring::wait_joined(&nodes);
-    let (home, _) = wait_home(&nodes);
-    let other = (home + 1 + usize::try_from(seed % (NODES as u64 - 1)).unwrap()) % NODES;
+    let (primary, _) = wait_primary(&nodes);
+    let other = (primary + 1 + usize::try_from(seed % (NODES as u64 - 1)).unwrap()) % NODES;
     let one_way =
         |from, to| Step { cut: Some(Cut::OneWay(from, to)), harm: None, length: ONE_WAY_CUT };
     let rolling = Step { cut: None, harm: Some(Harm::Rolling), length: Duration::ZERO };
-    let mild = vec![one_way(home, other), one_way(other, home), rolling];
+    let mild = vec![one_way(primary, other), one_way(other, primary), rolling];
     let storm = schedule(seed, time).into_iter().map(|step| {
         let harm = match step.harm {
             Some(Harm::Wipe(node)) => Some(Harm::Kill(node)),
@@ -185,10 +181,10 @@ fn run_once(seed: u64, time: Duration, quorum: &'static str, promises: Promises)
         outcome.faults += steps.len();
         load.during(seed, || {
             for step in steps {
-                // Members may only stop while the others are in sync.
+                // Nodes may only stop while the others are in sync.
                 if step.harm == Some(Harm::Rolling) {
                     ring::wait_joined(&nodes);
-                    wait_home(&nodes);
+                    wait_primary(&nodes);
                 }
                 suffer(step, &lab, &mut nodes, start);
                 nodes.iter().for_each(Node::wait_ready);
@@ -197,7 +193,7 @@ fn run_once(seed: u64, time: Duration, quorum: &'static str, promises: Promises)
         });
         ring::wait_joined(&nodes);
         ring::wait_equal(&nodes);
-        outcome.term = wait_home(&nodes).1;
+        outcome.term = wait_primary(&nodes).1;
         for node in &nodes {
             wait_writable(&mut connect(node));
         }

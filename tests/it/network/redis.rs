@@ -7,14 +7,13 @@ use super::super::process::node::Node;
 use super::super::process::redis::{REDIS, address};
 use super::super::process::redis_client::{Redis, Reply};
 use super::super::process::ring;
-use super::super::process::turn::Turn;
-use super::super::process::wait::{PATIENCE, eventually, is};
+use super::super::process::wait::{TIMEOUT, eventually, is};
 use super::lab::Lab;
 
 /// How many increments each client makes before, during and after the partition.
 const INCREMENTS: usize = 100;
 
-/// Increments until so many have succeeded. Returns how many did, and how many may have.
+/// Increments until `INCREMENTS` calls have succeeded. Returns the counts of successful and of uncertain calls.
 fn count(addr: SocketAddr) -> (u64, u64) {
     let (mut done, mut unknown) = (0, 0);
     let mut client = Redis::connect(addr);
@@ -29,9 +28,8 @@ fn count(addr: SocketAddr) -> (u64, u64) {
 }
 
 #[test]
-#[ignore = "needs root and iproute2; run by make test-long"]
-fn increments_on_both_sides_of_a_partition_are_added_up() {
-    let _turn = Turn::of_this_thread();
+#[ignore = "needs root and iproute2; run by make verify PARTS=long"]
+fn increments_on_both_sides_of_network_partition_are_summed() {
     let lab = Lab::build().expect("network namespaces need root and iproute2");
     let nodes = lab.start(&REDIS);
     let addresses: Vec<_> = nodes.iter().map(address).collect();
@@ -59,7 +57,7 @@ fn increments_on_both_sides_of_a_partition_are_added_up() {
         other => panic!("{other:?}"),
     };
     assert_eq!(done, 15 * INCREMENTS as u64);
-    eventually("all have all increments", PATIENCE + Duration::from_secs(1), || {
+    eventually("all have all increments", TIMEOUT + Duration::from_secs(1), || {
         let numbers: Vec<_> = nodes.iter().map(read).collect();
         let is_right = numbers.iter().all(|number| (done..=done + unknown).contains(number));
         is(is_right, format!("{numbers:?} of {done}, and perhaps {unknown} more"))

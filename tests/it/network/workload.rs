@@ -1,5 +1,5 @@
-//! What clients do while the cluster suffers: threads with a kept-alive connection each, which read,
-//! write and remove through one node, with quorums of one and of a majority.
+//! The client workload during faults. Each client is a thread with one keep-alive connection. It reads, writes
+//! and deletes through one node, with a quorum of one or a majority.
 //!
 //! There are three kinds of keys. *Hot* ones are fought over by all clients, with majorities only:
 //! they show reads that miss a write. *Loose* ones too, mostly with quorums of one. *Single* ones are
@@ -20,9 +20,9 @@ use super::super::process::client::{Client, JSON, Reply};
 use super::history::{Call, End, Operation, Quorum};
 
 pub const CLIENTS_PER_NODE: usize = 2;
-/// Longer than any request may take; shorter than most faults, so that clients feel many of them.
-pub const PATIENCE: Duration = Duration::from_secs(4);
-/// Two cores serve five nodes of a debug build and all clients: they are not to be the fault.
+/// The client timeout. Longer than any request may take, but shorter than most faults, so clients see many.
+pub const TIMEOUT: Duration = Duration::from_secs(4);
+/// The pause between operations. It keeps five debug-build nodes and all clients from overloading two cores.
 const BETWEEN_OPERATIONS: Duration = Duration::from_millis(8);
 const HOT_KEYS: usize = 8;
 const LOOSE_KEYS: usize = 8;
@@ -43,13 +43,13 @@ impl Worker {
             process,
             node,
             random: StdRng::seed_from_u64(seed ^ (process as u64 + 1) << 32),
-            client: Client::with_patience(addr, PATIENCE),
+            client: Client::with_timeout(addr, TIMEOUT),
             operations: Vec::new(),
             singles: 0,
         }
     }
 
-    /// Operates until it is told to stop, and returns what it saw.
+    /// Runs operations until `stop` is set, and returns their history.
     pub fn run(mut self, start: Instant, stop: &AtomicBool) -> Vec<Operation> {
         while !stop.load(Ordering::Relaxed) {
             let planned = self.plan();

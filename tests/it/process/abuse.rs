@@ -1,4 +1,4 @@
-//! What no client or peer should send: the node answers it or hangs up, and lives on.
+//! Malformed and abusive input from clients and peers: the node replies or disconnects, and keeps running.
 
 use std::io::{BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::client::{open, read_reply};
 use super::node::{Node, Setup};
 
-/// A cheap sequence without order, from a fixed start: the same garbage in every run.
+/// Pseudo-random bytes from a fixed seed, so that every run sends the same garbage.
 fn garbage(seed: u64, length: usize) -> Vec<u8> {
     let mut state = seed;
     let next = || {
@@ -19,7 +19,7 @@ fn garbage(seed: u64, length: usize) -> Vec<u8> {
     std::iter::repeat_with(next).take(length).collect()
 }
 
-/// Sends bytes, says that no more will come, and waits until the other side hangs up.
+/// Sends bytes, shuts down the write side, and waits until the node closes the connection.
 fn throw(addr: SocketAddr, bytes: &[u8]) {
     let mut stream = open(addr).unwrap();
     // Errors are fine: hanging up in the middle is an answer.
@@ -51,7 +51,7 @@ fn is_well(node: &mut Node) {
 }
 
 #[test]
-fn garbage_on_either_port_kills_nothing() {
+fn garbage_on_http_or_peer_port_does_not_crash_node() {
     let mut node = Setup::new().start_ready();
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     for seed in 0..20 {
@@ -70,7 +70,7 @@ fn garbage_on_either_port_kills_nothing() {
 }
 
 #[test]
-fn contradicting_lengths_do_not_smuggle_a_second_request() {
+fn conflicting_content_lengths_cannot_smuggle_request() {
     let mut node = Setup::new().start_ready();
     let hidden = "DELETE /remove HTTP/1.1\r\nhost: x\r\ncontent-length: 11\r\n\r\n{\"key\":\"k\"}";
     node.client().add("k", "v").succeeded();
@@ -84,7 +84,7 @@ fn contradicting_lengths_do_not_smuggle_a_second_request() {
 }
 
 #[test]
-fn too_many_and_too_long_headers_are_refused() {
+fn too_many_or_oversized_headers_are_rejected() {
     let mut node = Setup::new().start_ready();
     let many: String = "x-many: y\r\n".repeat(200);
     let long = format!("x: {}\r\n", "y".repeat(64 * 1024));
@@ -102,7 +102,7 @@ fn too_many_and_too_long_headers_are_refused() {
 }
 
 #[test]
-fn a_client_that_sends_its_headers_slowly_is_cut() {
+fn client_sending_headers_slowly_is_disconnected() {
     let mut node = Setup::new().start_ready();
     let started = Instant::now();
     let mut stream = open(node.http()).unwrap();
@@ -129,7 +129,7 @@ fn a_client_that_sends_its_headers_slowly_is_cut() {
 }
 
 #[test]
-fn idle_connections_by_the_hundred_cost_the_others_nothing() {
+fn hundreds_of_idle_connections_do_not_delay_other_clients() {
     let mut node = Setup::new().start_ready();
     let idle: Vec<_> = (0..500).map(|_| open(node.http()).unwrap()).collect();
     let started = Instant::now();
@@ -139,7 +139,7 @@ fn idle_connections_by_the_hundred_cost_the_others_nothing() {
 }
 
 #[test]
-fn clients_that_hang_up_in_the_middle_do_no_harm() {
+fn node_survives_clients_disconnecting_mid_request() {
     let mut node = Setup::new().start_ready();
     let addr = node.http();
     let request = "POST /add HTTP/1.1\r\nhost: x\r\ncontent-length: 23\r\n\r\n{\"key\":\"k\",\"value\":\"v\"}";

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::node::{Setup, free_port};
 
-/// Runs a command against this node, with this on its standard input.
+/// Runs a `lally` command against the node at `addr`, with `input` on its standard input.
 fn ask_with(addr: SocketAddr, args: &[&str], input: &[u8]) -> Output {
     let mut process = Command::new(env!("CARGO_BIN_EXE_lally"))
         .args(args)
@@ -27,7 +27,7 @@ fn ask(addr: SocketAddr, args: &[&str]) -> Output {
     ask_with(addr, args, b"")
 }
 
-/// What it printed; it must have ended well.
+/// Runs a `lally` command and returns its standard output. Panics unless it succeeds with empty stderr.
 #[track_caller]
 fn said(addr: SocketAddr, args: &[&str]) -> String {
     let output = ask(addr, args);
@@ -36,7 +36,7 @@ fn said(addr: SocketAddr, args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// It must have ended with this code, with nothing on standard output, and say all of this.
+/// Asserts that a command exited with `code`, printed nothing to stdout, and has all `mentions` in stderr.
 #[track_caller]
 fn refused(output: &Output, code: i32, mentions: &[&str]) {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
@@ -48,7 +48,7 @@ fn refused(output: &Output, code: i32, mentions: &[&str]) {
 }
 
 #[test]
-fn a_value_comes_back_as_it_was_given_and_is_gone_when_it_is_removed() {
+fn add_get_and_remove_commands_round_trip() {
     let node = Setup::new().start_ready();
     let at = node.http();
     let stored = said(at, &["add", "greeting", "hello"]);
@@ -62,7 +62,7 @@ fn a_value_comes_back_as_it_was_given_and_is_gone_when_it_is_removed() {
 }
 
 #[test]
-fn a_value_on_standard_input_is_taken_to_the_byte() {
+fn value_from_stdin_is_stored_byte_for_byte() {
     let node = Setup::new().start_ready();
     let at = node.http();
     for (args, value) in [
@@ -81,7 +81,7 @@ fn a_value_on_standard_input_is_taken_to_the_byte() {
 }
 
 #[test]
-fn programs_get_the_answer_of_the_node() {
+fn json_flag_prints_node_response() {
     let node = Setup::new().start_ready();
     let at = node.http();
     said(at, &["add", "k", "-5", "--quorum", "1", "--timeout", "1s"]);
@@ -98,7 +98,7 @@ fn programs_get_the_answer_of_the_node() {
 }
 
 #[test]
-fn a_quorum_that_is_not_met_has_its_own_exit_code_and_what_was_found_is_shown() {
+fn unmet_quorum_exits_with_4_and_still_prints_value() {
     let node = Setup::new().start_ready();
     let at = node.http();
     said(at, &["add", "k", "v"]);
@@ -108,7 +108,7 @@ fn a_quorum_that_is_not_met_has_its_own_exit_code_and_what_was_found_is_shown() 
 }
 
 #[test]
-fn what_a_node_refuses_is_told_in_its_words() {
+fn rejected_request_prints_node_error() {
     let node = Setup::new().start_ready();
     let key = "k".repeat(1_025);
     refused(&ask(node.http(), &["get", &key]), 1, &["bad_request", "1024"]);
@@ -117,16 +117,16 @@ fn what_a_node_refuses_is_told_in_its_words() {
 }
 
 #[test]
-fn where_no_node_is_says_where_one_is_looked_for_and_how_to_name_another() {
+fn unreachable_node_error_names_address_and_how_to_change_it() {
     let nobody = SocketAddr::from(([127, 0, 0, 1], free_port()));
     for args in [&["get", "k"][..], &["add", "k", "v"], &["cluster"], &["status"]] {
         refused(&ask(nobody, args), 5, &[&nobody.to_string(), "--addr", "LALLY_ADDR"]);
     }
 }
 
-/// Of another port, or in another way than it is asked.
+/// Covers HTTP sent to the peer port, and TLS sent to a plain HTTP port.
 #[test]
-fn a_node_that_is_asked_in_the_wrong_way_says_what_is_the_right_one() {
+fn wrong_port_or_tls_mode_error_suggests_fix() {
     let node = Setup::new().start_ready();
     refused(&ask(node.grpc(), &["get", "k"]), 5, &["no plain HTTP response", "http_port"]);
     let dir = node.setup().dir().display().to_string();
@@ -137,7 +137,7 @@ fn a_node_that_is_asked_in_the_wrong_way_says_what_is_the_right_one() {
 }
 
 #[test]
-fn the_option_names_the_node_before_the_environment_does_and_that_before_the_configuration() {
+fn address_options_override_environment_variable() {
     let node = Setup::new().start_ready();
     let nobody = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let (at, port) = (node.http().to_string(), node.http().port().to_string());
@@ -155,7 +155,7 @@ fn the_option_names_the_node_before_the_environment_does_and_that_before_the_con
 }
 
 #[test]
-fn the_members_are_shown_as_the_node_sees_them() {
+fn nodes_cluster_and_status_commands_show_peers() {
     let first = Setup::new().start_ready();
     let second = Setup::new().seed(first.grpc()).start_ready();
     super::ring::wait_joined([&first, &second]);
@@ -170,14 +170,14 @@ fn the_members_are_shown_as_the_node_sees_them() {
     assert!(
         status.contains(": ready\n")
             && status.contains(env!("CARGO_PKG_VERSION"))
-            && status.contains("1 other members, 1 alive"),
+            && status.contains("1 other nodes, 1 alive"),
         "{status}"
     );
 }
 
-/// Run as they stand, one after the other, by a shell that knows where the node is.
+/// Runs the commands unchanged and in order, in a shell with `LALLY_ADDR` set.
 #[test]
-fn the_commands_of_the_documents_do_what_they_say() {
+fn documented_client_commands_succeed() {
     let documents = [include_str!("../../../docs/commands.md")];
     let commands = ["get", "add", "remove", "nodes", "cluster", "status"];
     let is_one = |line: &&str| {
@@ -203,7 +203,7 @@ fn the_commands_of_the_documents_do_what_they_say() {
 }
 
 #[test]
-fn any_key_is_listed_on_one_line_and_taken_back_in_that_form() {
+fn binary_key_is_listed_and_accepted_in_quoted_form() {
     let node = Setup::new().start_ready();
     let (at, key) = (node.http(), r#""a\n\x00\xff""#);
     said(at, &["set", "--quoted", key, "v"]);
@@ -215,7 +215,7 @@ fn any_key_is_listed_on_one_line_and_taken_back_in_that_form() {
 }
 
 #[test]
-fn lists_and_sorted_sets_are_printed_in_their_order_and_a_wrong_type_is_named() {
+fn members_command_prints_in_order_and_wrong_type_is_named() {
     let node = Setup::new().start_ready();
     let at = node.http();
     let commands = serde_json::json!({"commands": [

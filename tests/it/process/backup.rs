@@ -1,5 +1,5 @@
-//! `lally backup` of nodes that run, and nodes that start on what it made: under load, damaged,
-//! interrupted, without space, and in a cluster that has gone on.
+//! `lally backup` of running nodes, and restoring from it: under load, damaged, interrupted, on a full disk,
+//! and into a cluster that has newer data.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -9,10 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use super::client::{Client, open};
-use super::node::{Finished, Node, Setup, contents, free_port};
+use super::node::{Finished, Holdings, Node, Setup, contents, free_port};
 use super::ring::{self, wait_equal, wait_joined};
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 use crate::small_disk::SmallDisk;
 
 const SNAPSHOT: &str = "0000000000000001.snap";
@@ -33,7 +32,7 @@ fn succeeded(finished: &Finished) {
     assert!(finished.stdout.contains("complete"), "{finished:?}");
 }
 
-/// A setup that starts on a backup.
+/// A setup for a node that restores the backup in `dir`.
 fn starts_on(dir: &Path) -> Setup {
     Setup::new().args(["--replay-log", &dir.display().to_string()])
 }
@@ -43,7 +42,7 @@ fn path(setup: &Setup, name: &str) -> std::path::PathBuf {
 }
 
 #[test]
-fn a_backup_under_load_holds_all_that_was_acknowledged_before_and_of_the_rest_a_prefix() {
+fn backup_under_load_has_all_earlier_writes_and_no_gaps() {
     const WRITERS: usize = 3;
     let node = Setup::new().args(["--fsync", "never"]).start_ready();
     let dir = path(node.setup(), "backup");
@@ -62,7 +61,7 @@ fn a_backup_under_load_holds_all_that_was_acknowledged_before_and_of_the_rest_a_
                     }
                     client.add(&format!("{writer}-{count}"), &format!("{count}")).succeeded();
                     acknowledged.store(count + 1, Ordering::SeqCst);
-                    // A key that is there and not, by turns.
+                    // This key is removed and added in turn.
                     match count % 2 {
                         0 => client.remove(&format!("{writer}")).succeeded(),
                         _ => client.add(&format!("{writer}"), &format!("{count}")).succeeded(),
@@ -70,10 +69,10 @@ fn a_backup_under_load_holds_all_that_was_acknowledged_before_and_of_the_rest_a_
                 }
             });
         }
-        eventually("some load", PATIENCE, || {
+        eventually("some load", TIMEOUT, || {
             is(counts().iter().all(|count| *count > 50), format!("{:?}", counts()))
         });
-        // Also while the files change under its hands.
+        // Compact too, so that the log files change.
         node.client().ask("POST", "/admin/compact").succeeded();
         before = counts();
         succeeded(&backup(&dir, node.http()));
@@ -90,16 +89,16 @@ fn a_backup_under_load_holds_all_that_was_acknowledged_before_and_of_the_rest_a_
             found += 1;
         }
         assert!((before[writer]..=after[writer] + 1).contains(&found), "{before:?} {after:?}");
-        // Nothing behind a gap.
+        // No later key exists after the first missing one.
         for later in found..=after[writer] + 1 {
             assert_eq!(client.get(&format!("{writer}-{later}")).value(), None, "{later}");
         }
         held[writer] = found;
-        // What came after the last key that is there is what was written just before or after it.
+        // The toggled key has the value written just before or just after the last restored key.
         let there = client.get(&format!("{writer}")).value().map(|count| count.parse().unwrap());
         assert!(there.is_none_or(|count: u64| count + 1 == found || count + 2 == found));
     }
-    // It goes on as any node, and does not need the backup any more.
+    // The restored node works like any other, and no longer needs the backup.
     client.add("after", "v").succeeded();
     fs::remove_dir_all(&dir).unwrap();
     let before = restored.holdings();
@@ -108,11 +107,11 @@ fn a_backup_under_load_holds_all_that_was_acknowledged_before_and_of_the_rest_a_
     let again = Setup::new().args(["--data-dir", &at.join("lally-data").display().to_string()]);
     let again = again.start_ready();
     assert_eq!(again.holdings(), before);
-    assert_eq!(before.1 + before.2, held.iter().sum::<u64>() + 3 + 1);
+    assert_eq!(before.keys + before.tombstones, held.iter().sum::<u64>() + 3 + 1);
 }
 
 #[test]
-fn a_restored_node_has_what_the_node_had_and_writes_later_versions() {
+fn restored_node_has_same_data_and_issues_newer_versions() {
     let node = Setup::new().start_ready();
     let mut client = node.client();
     for turn in 0..3 {
@@ -132,12 +131,12 @@ fn a_restored_node_has_what_the_node_had_and_writes_later_versions() {
     assert!(checked.stdout.ends_with(": intact\n") && checked.code == Some(0), "{checked:?}");
     let last = client.add("k50", "later").timestamp();
     let mut restored = starts_on(&dir).start_ready();
-    let (digest, keys, tombstones) = restored.holdings();
+    let Holdings { digest, keys, tombstones } = restored.holdings();
     assert_eq!((keys, tombstones), (90, 10));
-    assert_ne!(digest, node.holdings().0);
+    assert_ne!(digest, node.holdings().digest);
     assert_eq!(restored.client().get("k50").value().as_deref(), Some("2 ü\n\u{0}"));
     assert_eq!(restored.client().get("k5").value(), None);
-    // Versions go on above all that was handed out before the backup.
+    // New versions are higher than all versions issued before the backup.
     assert!(restored.client().add("k50", "anew").succeeded().timestamp() > last);
     assert_eq!(restored.terminate(), Some(0));
     // A backup can be taken of what was restored, by curl as well, and the file be given alone.
@@ -149,7 +148,7 @@ fn a_restored_node_has_what_the_node_had_and_writes_later_versions() {
 }
 
 #[test]
-fn a_backup_can_go_to_standard_output() {
+fn backup_can_be_written_to_stdout() {
     let node = Setup::new().start_ready();
     node.client().add("k", "v").succeeded();
     let setup = command(Path::new("-"), node.http());
@@ -188,7 +187,7 @@ fn ask_for_backup(from: SocketAddr) -> TcpStream {
     stream
 }
 
-/// A node with so many values of 1 MB.
+/// Starts a node that holds `values` values of 1 MB each.
 fn large_node(values: usize) -> Node {
     let node = Setup::new().args(["--fsync", "never"]).start_ready();
     let mut client = node.client();
@@ -199,8 +198,8 @@ fn large_node(values: usize) -> Node {
 }
 
 #[test]
-fn one_backup_is_made_at_a_time_and_one_that_is_not_taken_holds_up_nobody() {
-    // More than two sockets hold.
+fn stalled_backup_blocks_other_backups_but_not_writes() {
+    // More data than the buffers of two sockets hold.
     let node = large_node(24);
     let dir = path(node.setup(), "backup");
     let stalled = ask_for_backup(node.http());
@@ -221,7 +220,7 @@ fn one_backup_is_made_at_a_time_and_one_that_is_not_taken_holds_up_nobody() {
 }
 
 #[test]
-fn a_stop_does_not_wait_for_a_backup_and_what_was_taken_of_it_is_none() {
+fn shutdown_aborts_running_backup() {
     let mut node = large_node(24);
     let mut stalled = ask_for_backup(node.http());
     node.wait_for_log(&["backup started"]);
@@ -233,7 +232,7 @@ fn a_stop_does_not_wait_for_a_backup_and_what_was_taken_of_it_is_none() {
 }
 
 #[test]
-fn a_place_that_is_no_good_is_refused_and_left_as_it_was() {
+fn invalid_backup_target_is_rejected_and_unchanged() {
     let node = Setup::new().start_ready();
     node.client().add("k", "v").succeeded();
     let dir = path(node.setup(), "backup");
@@ -260,7 +259,7 @@ fn a_place_that_is_no_good_is_refused_and_left_as_it_was() {
     }
 }
 
-/// Answers one request with these bytes, and ends the connection when told to.
+/// Starts a fake server that replies to one request with `answer`, calls `then`, and disconnects.
 fn answering(answer: Vec<u8>, then: impl FnOnce() + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let addr = listener.local_addr().unwrap();
@@ -283,7 +282,7 @@ fn chunked(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_backup_that_breaks_off_or_is_cut_leaves_nothing_and_can_be_repeated() {
+fn interrupted_backup_leaves_nothing_usable_and_can_be_retried() {
     let node = Setup::new().start_ready();
     for key in 0..50 {
         node.client().add(&format!("k{key}"), &"x".repeat(1_000)).succeeded();
@@ -297,11 +296,11 @@ fn a_backup_that_breaks_off_or_is_cut_leaves_nothing_and_can_be_repeated() {
         (chunked(half), "interrupted"),
         (chunked(half)[..half.len()].to_vec(), "interrupted"),
         (chunked(&whole), "interrupted"),
-        // All of it came, and it is not all of it.
+        // The HTTP response is complete, but the backup in it is truncated.
         ([chunked(half).as_slice(), end].concat(), "incomplete or damaged"),
         ([chunked(&whole[..whole.len() - 1]).as_slice(), end].concat(), "incomplete or damaged"),
         ([chunked(b"").as_slice()].concat(), "incomplete or damaged"),
-        // Somebody else is there.
+        // The server is not a Lally node.
         (b"HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\n<html>".to_vec(), "incomplete or damaged"),
         (b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n".to_vec(), "404"),
         (b"SSH-2.0\r\n".to_vec(), "cannot reach a node"),
@@ -309,17 +308,17 @@ fn a_backup_that_breaks_off_or_is_cut_leaves_nothing_and_can_be_repeated() {
         backup(&dir, answering(answer, || {})).refused(1, &["backup failed", says]);
         assert!(!dir.exists(), "{says}");
     }
-    // Killed in the middle: a draft is left, which is no backup and in nobody's way.
+    // A killed backup leaves a draft file. It cannot be restored and does not block the next backup.
     let (go_on, goes_on) = std::sync::mpsc::sync_channel::<()>(1);
     let stalled = answering(chunked(half), move || {
         goes_on.recv().ok();
     });
     let mut killed = command(&dir, stalled).start_halfway();
-    eventually("a draft", PATIENCE, || {
+    eventually("a draft", TIMEOUT, || {
         let written = fs::metadata(dir.join(DRAFT)).map(|metadata| metadata.len());
         is(written.as_ref().is_ok_and(|bytes| *bytes == half.len() as u64), format!("{written:?}"))
     });
-    // Another one is told to go elsewhere meanwhile.
+    // Meanwhile, a second backup into this directory is rejected.
     backup(&dir, node.http()).refused(1, &["another backup"]);
     killed.kill9();
     drop(go_on);
@@ -331,7 +330,7 @@ fn a_backup_that_breaks_off_or_is_cut_leaves_nothing_and_can_be_repeated() {
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_full_disk_takes_no_backup_and_keeps_nothing_of_it() {
+fn backup_to_full_disk_fails_and_leaves_no_files() {
     let node = large_node(3);
     let mounted = path(node.setup(), "small");
     let disk = SmallDisk::mount(&mounted, 1 << 20);
@@ -344,7 +343,7 @@ fn a_full_disk_takes_no_backup_and_keeps_nothing_of_it() {
 }
 
 #[test]
-fn a_damaged_backup_is_refused_with_the_byte_and_nothing_is_changed() {
+fn damaged_backup_is_rejected_with_offset_and_changes_nothing() {
     let node = Setup::new().start_ready();
     for key in 0..20 {
         node.client().add(&format!("k{key}"), &"x".repeat(100)).succeeded();
@@ -360,7 +359,7 @@ fn a_damaged_backup_is_refused_with_the_byte_and_nothing_is_changed() {
     assert_eq!(other.terminate(), Some(0));
     let before = contents(&other.setup().data_dir());
     let replay = other.setup().clone().args(["--replay-log", &dir.display().to_string()]);
-    // Whole records cut off are noticed, too: there is no end.
+    // Truncation at a record boundary is detected too, because the end marker is missing.
     for damaged in
         [&flipped, &intact[..intact.len() - 1].to_vec(), &intact[..intact.len() / 2].to_vec()]
     {
@@ -374,7 +373,7 @@ fn a_damaged_backup_is_refused_with_the_byte_and_nothing_is_changed() {
 }
 
 #[test]
-fn a_backup_is_not_taken_for_a_data_directory() {
+fn backup_directory_is_rejected_as_data_directory() {
     let node = Setup::new().start_ready();
     node.client().add("k", "v").succeeded();
     let dir = path(node.setup(), "backup");
@@ -387,7 +386,7 @@ fn a_backup_is_not_taken_for_a_data_directory() {
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn without_room_for_a_copy_of_the_backup_the_node_does_not_start_and_says_how_much_it_needs() {
+fn restore_without_disk_space_fails_and_reports_free_bytes() {
     let node = large_node(3);
     let dir = path(node.setup(), "backup");
     succeeded(&backup(&dir, node.http()));
@@ -400,7 +399,7 @@ fn without_room_for_a_copy_of_the_backup_the_node_does_not_start_and_says_how_mu
 }
 
 #[test]
-fn a_backup_of_one_member_starts_a_cluster_and_joins_one_that_has_gone_on() {
+fn backup_can_start_new_cluster_or_join_one_with_newer_data() {
     let mut nodes = ring::start(2, &[]);
     for (key, value) in [("old", "v"), ("changed", "before"), ("removed", "v")] {
         nodes[0].client().add_to(key, value, "all").succeeded();
@@ -414,19 +413,19 @@ fn a_backup_of_one_member_starts_a_cluster_and_joins_one_that_has_gone_on() {
     wait_equal(&nodes);
     let now =
         [("old", Some("v")), ("changed", Some("after")), ("removed", None), ("new", Some("v"))];
-    // A new member.
+    // A new node.
     nodes.push(starts_on(&dir).seed(nodes[0].grpc()).start_ready());
     wait_joined(&nodes);
     wait_equal(&nodes);
     check(&nodes, &now);
-    // One of the two, in its place.
+    // An existing node restores the backup.
     assert_eq!(nodes[1].terminate(), Some(0));
     nodes[1].restart_as(|setup| setup.args(["--replay-log", &dir.display().to_string()]));
     nodes[1].wait_ready();
     wait_joined(&nodes);
     wait_equal(&nodes);
     check(&nodes, &now);
-    // All are lost, and begin anew on the same backup.
+    // All nodes are lost, and a new cluster starts from the same backup.
     let kept = nodes[0].setup().clone();
     drop(nodes);
     let first = starts_on(&dir).start_ready();
@@ -451,9 +450,8 @@ fn check(nodes: &[Node], expected: &[(&str, Option<&str>)]) {
 }
 
 #[test]
-#[ignore = "takes two minutes; run by make forgetting"]
-fn a_backup_from_before_a_removal_that_was_forgotten_does_not_bring_the_key_back() {
-    let _alone = Turn::alone();
+#[ignore = "takes two minutes; run by make verify PARTS=forgetting"]
+fn old_backup_does_not_resurrect_key_after_tombstone_gc() {
     let mut nodes = ring::start(3, &["--tombstone-grace", "1m", "--max-absence", "1m"]);
     for (key, value) in [("removed", "v"), ("changed", "before"), ("kept", "v")] {
         nodes[0].client().add_to(key, value, "all").succeeded();
@@ -464,7 +462,7 @@ fn a_backup_from_before_a_removal_that_was_forgotten_does_not_bring_the_key_back
     nodes[1].client().add_to("changed", "after", "all").succeeded();
     super::forgetting::forgotten(&nodes);
     let now = [("removed", None), ("changed", Some("after")), ("kept", Some("v"))];
-    // A member in its place, and a new one.
+    // An existing node and a new node both restore the backup.
     nodes[2].kill9();
     nodes[2].restart_as(|setup| setup.args(["--replay-log", &dir.display().to_string()]));
     nodes[2].wait_ready();

@@ -1,4 +1,4 @@
-//! `lally bench` against nodes, and against what is none.
+//! `lally bench` against real nodes, closed ports and a fake server.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -17,7 +17,7 @@ fn bench(addr: SocketAddr, args: &[&str]) -> Finished {
     Setup::new().http_port(None).grpc_port(None).args(words).run()
 }
 
-/// What it says as JSON, alone on its standard output.
+/// Runs `lally bench --json -` and returns its report, which must be its only standard output.
 fn measured(addr: SocketAddr, args: &[&str]) -> Value {
     let finished = bench(addr, &[args, &["--json", "-"]].concat());
     assert_eq!(finished.code, Some(0), "{finished:?}");
@@ -25,7 +25,7 @@ fn measured(addr: SocketAddr, args: &[&str]) -> Value {
 }
 
 #[test]
-fn as_many_requests_as_were_asked_for_are_made_and_counted() {
+fn bench_sends_and_counts_requested_number_of_requests() {
     let node = Setup::new().start_ready();
     let plot = node.setup().dir().join("plot.svg");
     let plot_name = plot.display().to_string();
@@ -38,7 +38,7 @@ fn as_many_requests_as_were_asked_for_are_made_and_counted() {
     assert!(count("get").abs_diff(400) < 100, "{said}");
     assert_eq!((&said["partial"], &said["unanswered"]), (&0.into(), &0.into()));
     assert!(said["errors"].as_object().unwrap().is_empty(), "{said}");
-    assert_eq!(node.holdings().1, 50, "every key was written once");
+    assert_eq!(node.holdings().keys, 50, "every key was written once");
     assert!(node.client().get("bench-49").value().is_some_and(|value| value.len() == 100));
     assert!(fs::read_to_string(plot).unwrap().contains("</svg>"));
 }
@@ -50,12 +50,12 @@ fn connections_are_spread_over_all_nodes() {
     let args = ["--addr", &second, "--connections", "2", "--keys", "20", "--fill"];
     let said = measured(nodes[0].http(), &[&args[..], &["--requests", "10"]].concat());
     assert_eq!(said["addrs"].as_array().map(Vec::len), Some(2));
-    // They know nothing of each other, so each has what it was sent.
-    let keys = nodes.each_ref().map(|node| node.holdings().1);
+    // The nodes are not a cluster, so each holds only the keys it was sent.
+    let keys = nodes.each_ref().map(|node| node.holdings().keys);
     assert!(keys[0] > 0 && keys[1] > 0 && keys[0] + keys[1] >= 20, "{keys:?}");
 }
 
-/// One that runs, and has told its first second of load.
+/// Starts `lally bench` and waits until it reports its first second of load.
 fn running_for_a_second(addr: SocketAddr, args: &[&str]) -> Child {
     let addr = addr.to_string();
     let mut command = Command::new(env!("CARGO_BIN_EXE_lally"));
@@ -67,7 +67,7 @@ fn running_for_a_second(addr: SocketAddr, args: &[&str]) -> Child {
     running
 }
 
-/// What it says in the end.
+/// Waits for `lally bench` to succeed and returns its JSON report.
 fn ended(running: Child) -> Value {
     let output = running.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
@@ -75,7 +75,7 @@ fn ended(running: Child) -> Value {
 }
 
 #[test]
-fn an_interrupt_ends_it_and_what_was_measured_is_told() {
+fn sigint_stops_bench_and_prints_results() {
     let node = Setup::new().start_ready();
     let running = running_for_a_second(node.http(), &["--duration", "1h", "--rate", "100"]);
     signal(&running, "INT");
@@ -86,7 +86,7 @@ fn an_interrupt_ends_it_and_what_was_measured_is_told() {
 }
 
 #[test]
-fn people_get_a_table() {
+fn bench_prints_table_by_default() {
     let node = Setup::new().start_ready();
     let finished = bench(node.http(), &["--requests", "50", "--mix", "remove=1"]);
     assert_eq!(finished.code, Some(0), "{finished:?}");
@@ -97,7 +97,7 @@ fn people_get_a_table() {
 }
 
 #[test]
-fn what_nodes_refuse_is_told() {
+fn bench_reports_rejected_requests() {
     let node = Setup::new().args(["--max-value-bytes", "10"]).start_ready();
     let said = measured(node.http(), &["--requests", "100", "--value-bytes", "11"]);
     let refused = said["errors"]["413 too_large"].as_u64().unwrap();
@@ -109,14 +109,14 @@ fn what_nodes_refuse_is_told() {
 }
 
 #[test]
-fn where_no_node_is_nothing_is_measured() {
+fn bench_fails_if_node_is_unreachable() {
     let nobody = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
     let finished = bench(nobody, &["--duration", "100ms"]);
     assert_eq!(finished.code, Some(1), "{finished:?}");
     assert!(finished.stderr.contains("refused") && finished.stdout.is_empty(), "{finished:?}");
 }
 
-/// Accepts a connection, and answers nothing on it before it is told to; then each request at once.
+/// Starts a fake server that accepts one connection and stalls until signalled. Then it replies at once.
 fn stalling() -> (SocketAddr, SyncSender<()>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let addr = listener.local_addr().unwrap();
@@ -142,10 +142,10 @@ fn answer_all(mut stream: TcpStream) {
     }
 }
 
-/// One connection, a request every 10 ms for two seconds, and a node that stalls for the first: a
-/// hundred requests are due meanwhile, and a user would have waited for each.
+/// One connection sends a request every 10 ms for two seconds, and the server stalls for the first second.
+/// The 100 requests that are due during the stall must all count as delayed.
 #[test]
-fn a_node_that_stalls_cannot_hide_it() {
+fn server_stall_shows_in_latency_percentiles() {
     let (addr, go_on) = stalling();
     let args = ["--connections", "1", "--duration", "2s", "--rate", "100"];
     let running = running_for_a_second(addr, &args);
@@ -155,6 +155,6 @@ fn a_node_that_stalls_cannot_hide_it() {
     let requests = all["requests"].as_u64().unwrap();
     assert_eq!(requests + said["unanswered"].as_u64().unwrap(), 200, "{said}");
     assert!(all["max_us"].as_u64().unwrap() >= 900_000, "{said}");
-    // A tenth of all requests waited for most of it; only one was under way in that time.
+    // A tenth of all requests waited for most of the stall, although only one was in flight.
     assert!(all["p90_us"].as_u64().unwrap() >= 500_000, "{said}");
 }

@@ -1,4 +1,4 @@
-//! Keys and values of any bytes, through every way in and out of a node.
+//! Binary keys and values, through every interface of a node.
 
 use std::fs;
 use std::process::Command;
@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use super::node::{Node, Setup};
 use super::ring;
 
-/// Every byte there is, and as a key in a path.
+/// The URL path of a binary key that contains `0xFF`, NUL and slashes.
 const KEY_PATH: &str = "/values/%FF%00key/with%2Fslash";
 const KEY_BASE64: &str = "/wBrZXkvd2l0aC9zbGFzaA==";
 
@@ -49,7 +49,7 @@ async fn read(node: &Node, path: &str) -> (StatusCode, String, Vec<u8>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_bytes_survive_the_other_node_the_log_and_a_restart() {
+async fn binary_key_and_value_survive_replication_and_restart() {
     let first = Setup::new().start_ready();
     let mut second = Setup::new().seed(first.grpc()).start_ready();
     ring::wait_joined([&first, &second]);
@@ -71,7 +71,7 @@ async fn any_bytes_survive_the_other_node_the_log_and_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn text_and_bytes_come_back_as_they_were_written() {
+async fn text_and_binary_values_keep_their_type() {
     let node = Setup::new().start_ready();
     let mut client = node.client();
     let bytes = json!({ "base64": "aGk=" });
@@ -99,7 +99,7 @@ async fn text_and_bytes_come_back_as_they_were_written() {
 }
 
 #[test]
-fn files_go_in_and_out_by_command_and_by_the_dump_of_the_log() {
+fn binary_file_round_trips_through_cli_and_log_dump() {
     let setup = Setup::new();
     let (from, to) = (setup.dir().join("in.bin"), setup.dir().join("dump.jsonl"));
     fs::write(&from, every_byte()).unwrap();

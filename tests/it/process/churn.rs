@@ -1,5 +1,5 @@
-//! Caches, queues and sliding windows remove as much as they add, and run in constant memory. `make churn` runs them for half an
-//! hour.
+//! Caches, queues and sliding windows remove as much as they add, and run in constant memory. `benches/churn.py` runs them for
+//! longer.
 
 use std::iter::once;
 
@@ -7,7 +7,7 @@ use super::node::{Node, Setup};
 use super::redis::{REDIS, address};
 use super::redis_client::{Redis, Reply};
 use super::ring;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
 const LIMIT: u64 = 1 << 20;
 const SMALL: [&str; 4] = [REDIS[0], REDIS[1], "--max-memory", "1MiB"];
@@ -42,17 +42,17 @@ fn info(node: &Node, name: &str) -> u64 {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).unwrap()
 }
 
-/// With these, each tombstone takes about 300 bytes.
+/// A 200-byte name, so that each tombstone takes about 300 bytes.
 fn long(number: usize) -> String {
     format!("{number:0>200}")
 }
 
 fn expiring_keys(size: usize) {
     let nodes = start(size, &[]);
-    // They take more than the limit, also when only their tombstones are left. Pauses keep the live ones few.
+    // Even the tombstones of these keys exceed the limit. The pauses keep the number of live keys low.
     for round in 0..5 {
         run(&nodes, (0..900).map(|number| format!("SET {} v EX 1", long(round * 900 + number))));
-        eventually("they have expired", PATIENCE, || {
+        eventually("they have expired", TIMEOUT, || {
             is(connect(&nodes[0]).call("DBSIZE") == Reply::Number(0), "keys")
         });
     }
@@ -61,13 +61,13 @@ fn expiring_keys(size: usize) {
 }
 
 #[test]
-fn keys_that_expire_never_fill_one_node() {
+fn expiring_keys_never_fill_memory_of_one_node() {
     expiring_keys(1);
 }
 
 #[test]
-#[ignore = "takes half a minute; run by make test-long"]
-fn keys_that_expire_never_fill_three_nodes() {
+#[ignore = "takes half a minute; run by make verify PARTS=long"]
+fn expiring_keys_never_fill_memory_of_three_nodes() {
     expiring_keys(3);
 }
 
@@ -90,7 +90,7 @@ fn lists(size: usize) {
     ring::wait_equal(&nodes);
     for node in &nodes {
         assert_eq!(
-            (node.holdings().2, connect(node).call("LINDEX capped -1")),
+            (node.holdings().tombstones, connect(node).call("LINDEX capped -1")),
             (2, Reply::text("2900"))
         );
         assert!(info(node, "used_memory") < before + 10_000);
@@ -98,7 +98,7 @@ fn lists(size: usize) {
 }
 
 #[test]
-fn a_queue_and_a_capped_list_leave_one_floor_each_on_one_node_and_on_three() {
+fn queue_and_capped_list_leave_one_range_tombstone_each() {
     lists(1);
     lists(3);
 }
@@ -120,42 +120,42 @@ fn sliding_window(size: usize) {
 }
 
 #[test]
-fn a_sliding_window_never_fills_one_node() {
+fn sliding_window_never_fills_memory_of_one_node() {
     sliding_window(1);
 }
 
 #[test]
-#[ignore = "takes half a minute; run by make test-long"]
-fn a_sliding_window_never_fills_three_nodes() {
+#[ignore = "takes half a minute; run by make verify PARTS=long"]
+fn sliding_window_never_fills_memory_of_three_nodes() {
     sliding_window(3);
 }
 
 #[test]
-fn a_queue_costs_nothing_while_a_member_is_down_and_no_job_comes_back_with_it() {
+fn queue_stays_small_while_node_is_down_and_popped_jobs_stay_gone() {
     let mut nodes = start(3, &[]);
     run(&nodes, ["RPUSH queue old", "RPUSH queue older"].map(String::from));
     ring::wait_equal(&nodes);
-    let down = nodes.iter().position(|node| node.cluster()["node"]["home"] == false).unwrap();
+    let down = nodes.iter().position(|node| node.cluster()["node"]["primary"] == false).unwrap();
     nodes.swap(down, 2);
     nodes[2].kill9();
     let jobs = (0..3_000).flat_map(|job| [format!("LPUSH queue {job}"), "RPOP queue".into()]);
     run(&nodes[..2], jobs.chain(once("RPOP queue 2".into())));
-    assert_eq!(nodes[0].holdings().2, 1);
+    assert_eq!(nodes[0].holdings().tombstones, 1);
     assert!(info(&nodes[0], "used_memory") < 1_000);
     nodes[2].restart();
     ring::wait_joined(&nodes);
     ring::wait_equal(&nodes);
-    assert_eq!(nodes[2].holdings().1, 0);
+    assert_eq!(nodes[2].holdings().keys, 0);
 }
 
 #[test]
-#[ignore = "takes half a minute; run by make test-long"]
-fn a_member_is_given_up_when_tombstones_fill_the_memory_and_removed_keys_stay_removed() {
+#[ignore = "takes half a minute; run by make verify PARTS=long"]
+fn tombstone_pressure_forces_full_resync_without_resurrecting_keys() {
     let mut nodes = start(3, &["--min-absence", "1s"]);
     run(&nodes, ["SET removed v", "SET kept v"].map(String::from));
     ring::wait_equal(&nodes);
     nodes[2].kill9();
-    eventually("there is a home node", PATIENCE, || {
+    eventually("there is a primary", TIMEOUT, || {
         is(matches!(connect(&nodes[0]).call("DEL removed"), Reply::Number(_)), "an error")
     });
     run(
@@ -164,7 +164,7 @@ fn a_member_is_given_up_when_tombstones_fill_the_memory_and_removed_keys_stay_re
             [format!("SET {} v", long(number)), format!("DEL {}", long(number))]
         }),
     );
-    assert!(nodes[..2].iter().any(|node| node.log().contains("no longer waiting for this member")));
+    assert!(nodes[..2].iter().any(|node| node.log().contains("no longer waiting for this node")));
     nodes[2].restart();
     nodes[2].wait_for_log(&["quarantined keys"]);
     ring::wait_joined(&nodes);
@@ -173,17 +173,17 @@ fn a_member_is_given_up_when_tombstones_fill_the_memory_and_removed_keys_stay_re
 }
 
 #[test]
-fn a_cache_evicts_what_is_not_read_on_one_node_and_on_three() {
+fn lru_eviction_keeps_hot_key_and_evicts_unread_keys() {
     for size in [1, 3] {
         let nodes = start(size, &["--eviction", "allkeys-lru", "--redis-reads", "local"]);
-        let follower = nodes.iter().find(|node| node.cluster()["node"]["home"] == false);
+        let follower = nodes.iter().find(|node| node.cluster()["node"]["primary"] == false);
         let (value, mut reader) = ("v".repeat(4_000), connect(follower.unwrap_or(&nodes[0])));
         run(&nodes, once(format!("SET hot {value}")));
         ring::wait_equal(&nodes);
         for round in 0..30 {
             assert_eq!(reader.call("STRLEN hot"), Reply::Number(4_000), "round {round}");
-            // The home node learns of reads on other nodes a moment later.
-            eventually("the read has counted", PATIENCE, || {
+            // The primary learns of reads on other nodes a moment later.
+            eventually("the read has counted", TIMEOUT, || {
                 reader.call("STRLEN hot");
                 let uses =
                     run(&nodes, ["MULTI", "SET n 1", "OBJECT FREQ hot", "EXEC"].map(String::from));
@@ -194,13 +194,13 @@ fn a_cache_evicts_what_is_not_read_on_one_node_and_on_three() {
             });
             run(&nodes, (0..20).map(|number| format!("SET k{round}:{number} {value}")));
         }
-        // The home node makes room after the last write.
-        eventually("eviction has ended", PATIENCE, || {
+        // The primary makes room after the last write.
+        eventually("eviction has ended", TIMEOUT, || {
             is(nodes.iter().all(|it| info(it, "used_memory_dataset") <= LIMIT / 100 * 80), "more")
         });
         ring::wait_equal(&nodes);
         for node in &nodes {
-            assert_eq!(info(node, "evicted_keys") + node.holdings().1, 602);
+            assert_eq!(info(node, "evicted_keys") + node.holdings().keys, 602);
             assert!((LIMIT * 7 / 10..LIMIT * 9 / 10).contains(&info(node, "used_memory_dataset")));
         }
         assert_eq!(reader.call("EXISTS k0:0 k29:19 hot"), Reply::Number(2));
@@ -209,7 +209,7 @@ fn a_cache_evicts_what_is_not_read_on_one_node_and_on_three() {
 }
 
 #[test]
-fn a_full_node_says_so_until_a_policy_is_set_which_all_nodes_keep() {
+fn full_memory_is_reported_until_cluster_wide_eviction_policy_is_set() {
     let mut nodes = start(3, &[]);
     let (value, mut client) = ("v".repeat(4_000), connect(&nodes[0]));
     let mut replies = (0..).map(|number| client.call(&format!("SET k{number} {value}")));
@@ -233,7 +233,7 @@ fn a_full_node_says_so_until_a_policy_is_set_which_all_nodes_keep() {
     assert_eq!(client.call("CONFIG SET maxmemory-policy volatile-lru"), Reply::text("OK"));
     client.call(&format!("SET more {value}")).refused("OOM");
     assert_eq!(client.call("CONFIG SET maxmemory-policy allkeys-lfu"), Reply::text("OK"));
-    eventually("keys are evicted", PATIENCE, || is(info(&nodes[2], "evicted_keys") > 0, "none"));
+    eventually("keys are evicted", TIMEOUT, || is(info(&nodes[2], "evicted_keys") > 0, "none"));
     nodes[1].wait_for_log(&["memory has room again"]);
     run(&nodes, [format!("SET more {value}"), "FLUSHALL".into()]);
     nodes.iter_mut().for_each(Node::kill9);
@@ -247,14 +247,14 @@ fn a_full_node_says_so_until_a_policy_is_set_which_all_nodes_keep() {
 }
 
 #[test]
-fn a_flush_frees_the_memory_and_reaches_a_node_that_was_down() {
+fn flush_frees_memory_and_reaches_node_that_was_down() {
     let mut nodes = start(3, &[]);
     let fill =
         (0..1_000).flat_map(|it| [format!("SET {} v", long(it)), format!("HINCRBY h {it} 1")]);
     run(&nodes, fill);
     run(&nodes, ["SELECT 1", "SET other v"].map(String::from));
     ring::wait_equal(&nodes);
-    let down = nodes.iter().position(|node| node.cluster()["node"]["home"] == false).unwrap();
+    let down = nodes.iter().position(|node| node.cluster()["node"]["primary"] == false).unwrap();
     nodes.swap(down, 2);
     nodes[2].kill9();
     let replies = run(
@@ -269,13 +269,13 @@ fn a_flush_frees_the_memory_and_reaches_a_node_that_was_down() {
     ring::wait_joined(&nodes);
     ring::wait_equal(&nodes);
     for node in &nodes {
-        assert_eq!((node.holdings().1, node.holdings().2), (2, 1));
+        assert_eq!((node.holdings().keys, node.holdings().tombstones), (2, 1));
         assert!(info(node, "used_memory") < 1_000);
     }
 }
 
 #[test]
-fn a_node_that_was_flushed_before_it_joins_removes_no_keys_of_the_cluster() {
+fn flush_before_joining_deletes_no_cluster_keys() {
     for (size, joining) in [(1, 1), (3, 2)] {
         let nodes = start(size, &[]);
         run(&nodes, once("SET precious v".to_owned()));
@@ -286,14 +286,14 @@ fn a_node_that_was_flushed_before_it_joins_removes_no_keys_of_the_cluster() {
         ring::wait_joined(nodes.iter().chain(&others));
         ring::wait_equal(nodes.iter().chain(&others));
         assert_eq!(connect(&others[0]).call("GET precious"), Reply::text("v"));
-        // Of two single nodes, either may give in.
+        // When two single nodes merge, the policy of either may win.
         let policy = connect(&nodes[0]).call("CONFIG GET maxmemory-policy");
         assert!(size == 1 || format!("{policy:?}").contains("noeviction"), "{policy:?}");
     }
 }
 
 #[test]
-fn large_values_push_many_small_keys_out_of_a_cache() {
+fn large_values_evict_many_small_keys() {
     // A write waits for evictions for half of its timeout, and a busy machine needs longer.
     let nodes = start(1, &["--eviction", "allkeys-lru", "--request-timeout", "10s"]);
     run(&nodes, (0..9_000).map(|number| format!("SET {number} v")));

@@ -1,4 +1,4 @@
-//! A plain HTTP/1.1 client: one kept-alive connection, and answers as they came over the wire.
+//! A minimal HTTP/1.1 client that keeps one connection alive and returns raw responses.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use super::shape::shape;
 
 const CONNECT: Duration = Duration::from_secs(5);
-/// Longer than any request may take.
+/// The default read and write timeout. It is longer than any request may take.
 const SILENCE: Duration = Duration::from_secs(20);
 
-/// An answer, uninterpreted.
+/// A raw HTTP response.
 #[derive(Debug)]
 pub struct Reply {
     pub status: u16,
@@ -73,7 +73,7 @@ impl Reply {
         self
     }
 
-    /// Panics unless the answer is this error, in the one shape that errors have.
+    /// Panics unless the response is an error with this status and code, in the standard error format.
     #[track_caller]
     pub fn failed(&self, status: u16, code: &str) {
         assert_eq!(self.status, status, "expected {status} {code}: {self:?}");
@@ -87,23 +87,23 @@ impl Reply {
     }
 }
 
-/// Speaks to one address.
+/// An HTTP client for one address.
 pub struct Client {
     addr: SocketAddr,
     connection: Option<BufReader<TcpStream>>,
-    patience: Duration,
+    timeout: Duration,
     /// How many connections were opened so far.
     pub connections: usize,
 }
 
 impl Client {
     pub const fn new(addr: SocketAddr) -> Self {
-        Self::with_patience(addr, SILENCE)
+        Self::with_timeout(addr, SILENCE)
     }
 
-    /// One that waits no longer than this, for a connection or for an answer.
-    pub const fn with_patience(addr: SocketAddr, patience: Duration) -> Self {
-        Self { addr, connection: None, patience, connections: 0 }
+    /// Creates a client with this timeout for connecting and for responses.
+    pub const fn with_timeout(addr: SocketAddr, timeout: Duration) -> Self {
+        Self { addr, connection: None, timeout, connections: 0 }
     }
 
     /// `POST /get`.
@@ -131,18 +131,18 @@ impl Client {
         self.call("DELETE", "/remove", &json!({ "key": key }))
     }
 
-    /// A request without a body.
+    /// Sends a request without a body.
     pub fn ask(&mut self, method: &str, path: &str) -> Reply {
         self.send(method, path, &[], b"")
     }
 
-    /// A request with a JSON body.
+    /// Sends a request with a JSON body.
     pub fn call(&mut self, method: &str, path: &str, body: &Value) -> Reply {
         self.send(method, path, &[JSON], body.to_string().as_bytes())
     }
 
-    /// Any request; panics if there is no answer. An idle connection that the other side closed
-    /// meanwhile is replaced once.
+    /// Sends a request and panics if there is no response. Reconnects once if the server has closed the idle
+    /// connection.
     pub fn send(
         &mut self,
         method: &str,
@@ -160,7 +160,7 @@ impl Client {
         last.unwrap_or_else(|error| panic!("{method} {path} at {}: {error}", self.addr))
     }
 
-    /// Any request; an error if there was no whole answer.
+    /// Sends a request. Fails if no complete response arrives.
     pub fn try_send(
         &mut self,
         method: &str,
@@ -170,7 +170,7 @@ impl Client {
     ) -> io::Result<Reply> {
         let request = request(self.addr, method, path, headers, body);
         let mut connection = self.connect()?;
-        // A server may answer before it has read everything: what it says counts, not the write.
+        // A server may respond before it has read the whole request, so a response overrides a write error.
         let written = connection.get_mut().write_all(&request);
         let reply = read_reply(&mut connection, method == "HEAD")
             .map_err(|e| written.err().unwrap_or(e))?;
@@ -205,27 +205,27 @@ impl Client {
             return Ok(connection);
         }
         self.connections += 1;
-        open_within(self.addr, self.patience).map(BufReader::new)
+        open_within(self.addr, self.timeout).map(BufReader::new)
     }
 }
 
 /// The header of a JSON body.
 pub const JSON: (&str, &str) = ("content-type", "application/json");
 
-/// A bare connection, for what a client should not do.
+/// Opens a raw TCP connection, for tests that misbehave as a client.
 pub fn open(addr: SocketAddr) -> io::Result<TcpStream> {
     open_within(addr, SILENCE)
 }
 
-fn open_within(addr: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&addr, CONNECT.min(patience))?;
+fn open_within(addr: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&addr, CONNECT.min(timeout))?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(patience))?;
-    stream.set_write_timeout(Some(patience))?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     Ok(stream)
 }
 
-/// A request, as it goes over the wire.
+/// Encodes an HTTP/1.1 request.
 pub fn request(
     host: SocketAddr,
     method: &str,
@@ -278,7 +278,7 @@ pub fn read_head(from: &mut impl BufRead) -> io::Result<Head> {
     }
 }
 
-/// Reads one answer, passing over interim ones.
+/// Reads one response, skipping interim (1xx) responses.
 pub fn read_reply(from: &mut impl BufRead, without_body: bool) -> io::Result<Reply> {
     loop {
         let (status, headers) = read_head(from)?;
@@ -312,7 +312,7 @@ pub fn read_reply(from: &mut impl BufRead, without_body: bool) -> io::Result<Rep
 }
 
 #[test]
-fn answers_are_read_with_a_length_in_chunks_and_after_an_interim_one() {
+fn client_reads_sized_chunked_and_interim_responses() {
     let mut wire: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n\
         HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nab\
         HTTP/1.1 404 Not Found\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n1\r\nd\r\n0\r\n\r\n";

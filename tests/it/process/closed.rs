@@ -1,6 +1,6 @@
-//! Everything that can be asked of a closed node, by everybody, in every way: each call of the API, each
-//! service of the peers. What is expected is what docs/security.md says, written down here once more; what
-//! there is to be asked is what the node and the protocol say themselves, so that nothing new is left out.
+//! Access control of a secured node: every API call and peer service, with every kind of credential.
+//! The expected results repeat docs/security.md. The lists of calls are checked against the node's OpenAPI
+//! description and the protocol file, so that no new call is missed.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Debug;
@@ -24,9 +24,9 @@ use super::mutated::messages;
 use super::mutation::metric;
 use super::node::{Node, Setup};
 use super::ring;
-use super::security::{HTTP_TLS, PEER_TLS, TOKENS, certificate, made, member, token};
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::security::{HTTP_TLS, PEER_TLS, TOKENS, certificate, made, node_info, token};
+use super::wait::{TIMEOUT, eventually, is};
+use crate::results::short_or_long;
 
 /// Who may make a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +37,7 @@ enum For {
     Admins,
 }
 
-/// Each call with a body, who may make it (docs/security.md), and what it answers to those.
+/// Each API call: method, path, body, required role (docs/security.md), and the status when authorized.
 const CALLS: [(&str, &str, &str, For, u16); 38] = [
     ("GET", "/healthz", "", For::Everybody, 200),
     ("GET", "/readyz", "", For::Everybody, 200),
@@ -49,7 +49,7 @@ const CALLS: [(&str, &str, &str, For, u16); 38] = [
     // With metrics_need_token.
     ("GET", "/metrics", "", For::Readers, 200),
     ("POST", "/add", r#"{"key":"k","value":"v"}"#, For::Writers, 200),
-    // The key has this name, too.
+    // `{key}` is also the literal name of the key.
     ("PUT", "/values/{key}", "v", For::Writers, 200),
     ("GET", "/values/{key}", "", For::Readers, 200),
     ("POST", "/increment", r#"{"key":"n"}"#, For::Writers, 200),
@@ -82,7 +82,7 @@ const CALLS: [(&str, &str, &str, For, u16); 38] = [
     ("GET", "/admin/config", "", For::Admins, 200),
 ];
 
-/// Where there is nothing. Only who has a token is told so.
+/// Paths that do not exist. Only clients with a token get a 404.
 const NOWHERE: [(&str, For); 6] = [
     ("/nothing", For::Readers),
     ("/", For::Readers),
@@ -94,7 +94,7 @@ const NOWHERE: [(&str, For); 6] = [
 
 const METHODS: [&str; 5] = ["GET", "POST", "PUT", "DELETE", "PATCH"];
 
-/// Whoever asks, and what that one is.
+/// The expected status and error code when role `who` makes a call that requires role `needed`.
 fn expected(who: Option<For>, needed: For, done: u16) -> (u16, Option<&'static str>) {
     match who {
         _ if needed == For::Everybody => (done, None),
@@ -104,14 +104,14 @@ fn expected(who: Option<For>, needed: For, done: u16) -> (u16, Option<&'static s
     }
 }
 
-/// A way to a node.
+/// How to connect to a node: with plain TCP or with TLS.
 enum Way<'a> {
     Plain(SocketAddr),
     Tls(SocketAddr, &'a Arc<ClientConfig>),
 }
 
 impl Way<'_> {
-    /// Status and body of a request on a connection of its own.
+    /// Sends a request on a new connection, and returns the status and body.
     fn ask(&self, method: &str, path: &str, token: Option<&str>, body: &str) -> (u16, Vec<u8>) {
         let authorization = token.map(|token| format!("Bearer {token}"));
         let mut headers = vec![JSON, ("connection", "close")];
@@ -125,7 +125,7 @@ impl Way<'_> {
     }
 }
 
-/// The answer may be a backup, which is no text.
+/// Sends a raw request and returns the status and body. The body is bytes because backups are binary.
 fn exchange(mut stream: impl Read + Write, request: &[u8]) -> (u16, Vec<u8>) {
     stream.write_all(request).unwrap();
     let mut from = BufReader::new(stream);
@@ -135,14 +135,14 @@ fn exchange(mut stream: impl Read + Write, request: &[u8]) -> (u16, Vec<u8>) {
     if headers.iter().any(|(_, value)| value == "text/event-stream") {
         return (status, body);
     }
-    // A peer that closes without a word of TLS has said its length before.
+    // A close without a TLS close_notify is fine: the server has already sent the body length.
     from.read_to_end(&mut body).ok();
     (status, body)
 }
 
 pub type Tls = StreamOwned<ClientConnection, TcpStream>;
 
-/// A connection whose handshake is done, as far as it depends on this side.
+/// Opens a TLS connection and completes the client's side of the handshake.
 pub fn tls(addr: SocketAddr, config: &Arc<ClientConfig>, name: &'static str) -> io::Result<Tls> {
     let mut stream = open(addr)?;
     let name = ServerName::try_from(name).unwrap();
@@ -153,7 +153,7 @@ pub fn tls(addr: SocketAddr, config: &Arc<ClientConfig>, name: &'static str) -> 
     Ok(StreamOwned::new(connection, stream))
 }
 
-/// A client that believes this authority, and shows this certificate, if any.
+/// A TLS client configuration that trusts `ca` and presents the certificate `shown`, if any.
 pub fn config(ca: &Path, shown: Option<(&Path, &str)>) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca).unwrap()).unwrap();
@@ -167,7 +167,7 @@ pub fn config(ca: &Path, shown: Option<(&Path, &str)>) -> Arc<ClientConfig> {
     Arc::new(builder.with_client_auth_cert(vec![cert], key).unwrap())
 }
 
-/// What comes back until the other side hangs up.
+/// Reads all bytes until the other side closes the connection.
 fn heard_by(mut stream: impl Read) -> Vec<u8> {
     let (mut heard, mut bytes) = (Vec::new(), [0; 4_096]);
     loop {
@@ -180,14 +180,14 @@ fn heard_by(mut stream: impl Read) -> Vec<u8> {
     }
 }
 
-/// Nothing but, at most, the record by which TLS says that it was not spoken to in TLS.
+/// Asserts that `heard` is empty or a single TLS alert record.
 #[track_caller]
 fn is_silence(heard: &[u8], said: &impl Debug) {
     let is_alert = heard.len() == 7 && heard[0] == 0x15;
     assert!(heard.is_empty() || is_alert, "{said:?} hears {:?}", String::from_utf8_lossy(heard));
 }
 
-/// What the description says that there is.
+/// The methods and paths in the node's OpenAPI description.
 fn described(node: &Node, way: &Way<'_>) -> BTreeSet<(String, String)> {
     let (status, body) = way.ask("GET", "/openapi.json", None, "");
     assert_eq!(status, 200, "{}", node.log());
@@ -201,7 +201,7 @@ fn described(node: &Node, way: &Way<'_>) -> BTreeSet<(String, String)> {
 }
 
 #[test]
-fn every_call_is_answered_to_whom_it_is_for_and_refused_to_all_others_in_the_clear_and_in_tls() {
+fn every_api_call_enforces_its_role_with_and_without_tls() {
     let setup = Setup::new();
     let tokens = [("reader", "read"), ("writer", "write"), ("admin", "admin")]
         .map(|(name, role)| token(&setup, name, role, &[]));
@@ -216,7 +216,7 @@ fn every_call_is_answered_to_whom_it_is_for_and_refused_to_all_others_in_the_cle
     ];
     made(&setup.run_command(["tls", "init"]));
     certificate(&setup, "n1", &[]);
-    // The cluster that a certificate names means nothing to clients, who look at the host.
+    // Clients check only the host name, not the cluster name in the certificate.
     certificate(&setup, "elsewhere", &["--cluster-name", "elsewhere"]);
     made(&setup.run_command(["tls", "init", "--dir", "other"]));
     let (ours, theirs) = ("lally-tls/ca.pem", "other/ca.pem");
@@ -235,7 +235,7 @@ fn every_call_is_answered_to_whom_it_is_for_and_refused_to_all_others_in_the_cle
         (&of_elsewhere, Way::Tls(of_elsewhere.http(), &ours)),
     ];
     for (node, way) in &ways {
-        eventually("the node is ready", PATIENCE, || {
+        eventually("the node is ready", TIMEOUT, || {
             is(way.ask("GET", "/readyz", None, "").0 == 200, node.log())
         });
         let known = CALLS.map(|(method, path, ..)| (method.to_owned(), path.to_owned()));
@@ -259,14 +259,19 @@ fn every_call_is_answered_to_whom_it_is_for_and_refused_to_all_others_in_the_cle
                 }
             }
         };
+        // Each check takes six TLS handshakes, so the short run tries one wrong method per call.
+        let wrong_methods = if matches!(way, Way::Plain(_)) {
+            METHODS.len()
+        } else {
+            short_or_long(1, METHODS.len())
+        };
         for (method, path, body, needed, done) in CALLS {
             check(method, path, body, needed, done);
             let same_path = || CALLS.iter().filter(|call| call.1 == path);
             let needed = same_path().map(|call| call.3).min().unwrap();
-            for other in METHODS {
-                if same_path().all(|call| call.0 != other) {
-                    check(other, path, "", needed, 405);
-                }
+            let wrong = METHODS.into_iter().filter(|other| same_path().all(|it| it.0 != *other));
+            for other in wrong.take(wrong_methods) {
+                check(other, path, "", needed, 405);
             }
         }
         for (path, needed) in NOWHERE {
@@ -274,7 +279,7 @@ fn every_call_is_answered_to_whom_it_is_for_and_refused_to_all_others_in_the_cle
                 check(method, path, "", needed, 404);
             }
         }
-        // Whether there is something or not, strangers are told the same.
+        // Unauthenticated clients get the same response whether or not the path exists.
         assert_eq!(refused.len(), 1, "{refused:?}");
         let log = node.log();
         assert!(tokens.iter().all(|token| !log.contains(token.as_str())), "{log}");
@@ -285,7 +290,7 @@ fn every_call_is_answered_to_whom_it_is_for_and_refused_to_all_others_in_the_cle
         let holdings = || Way::Tls(addr, &ours).ask("GET", "/cluster", Some(reader), "").1;
         let before = holdings();
         for (method, path, body, ..) in CALLS {
-            // Whoever does not believe the node goes before he has said a word.
+            // A client that does not trust the certificate disconnects before it sends a request.
             let refused = tls(addr, &theirs, "localhost").unwrap_err();
             let reason = refused.get_ref().and_then(|error| error.downcast_ref::<Error>());
             assert!(matches!(reason, Some(Error::InvalidCertificate(_))), "{refused}");
@@ -302,7 +307,7 @@ fn every_call_is_answered_to_whom_it_is_for_and_refused_to_all_others_in_the_cle
     }
 }
 
-/// The services that the protocol has.
+/// The names of all RPCs in the peer protocol.
 fn services() -> BTreeSet<&'static str> {
     let proto = include_str!("../../../proto/lally/v1/peer.proto");
     let lines = proto.lines().filter_map(|line| line.trim().strip_prefix("rpc "));
@@ -312,7 +317,7 @@ fn services() -> BTreeSet<&'static str> {
 const OF_THE_CLUSTER: &str = "lally.cluster.lally.internal";
 
 #[test]
-fn no_service_of_the_peers_says_or_takes_a_byte_without_a_certificate_of_the_cluster() {
+fn peer_services_reject_callers_without_cluster_certificate() {
     let setup = Setup::new();
     made(&setup.run_command(["tls", "init"]));
     certificate(&setup, "n1", &[]);
@@ -328,7 +333,7 @@ fn no_service_of_the_peers_says_or_takes_a_byte_without_a_certificate_of_the_clu
         ("a certificate of another authority", config(&ca, Some((&other, "n2")))),
         ("a certificate of another cluster", config(&ca, Some((&dir, "elsewhere")))),
     ];
-    let member = config(&ca, Some((&dir, "n2")));
+    let peer = config(&ca, Some((&dir, "n2")));
     node.client().add("mutated", "what nobody may read").succeeded();
 
     let calls = messages();
@@ -346,7 +351,7 @@ fn no_service_of_the_peers_says_or_takes_a_byte_without_a_certificate_of_the_clu
     for (service, bytes) in &calls {
         let said = said(service, bytes);
         for (stranger, config) in &strangers {
-            // The other side looks at the certificate last, so it may have heard a call by then.
+            // The server checks the client certificate last, so the call may already have been sent.
             let mut stream = tls(node.grpc(), config, OF_THE_CLUSTER).unwrap();
             let sent = stream.write_all(&said).and_then(|()| stream.flush());
             let heard = if sent.is_ok() { heard_by(stream) } else { Vec::new() };
@@ -363,9 +368,9 @@ fn no_service_of_the_peers_says_or_takes_a_byte_without_a_certificate_of_the_clu
     assert_eq!(before["members"], Value::Array(Vec::new()));
     assert_eq!(node.client().get("mutated").value().as_deref(), Some("what nobody may read"));
 
-    // With the right one each of them is answered, and does what it says.
+    // With a valid certificate, every call gets a response and takes effect.
     for (service, bytes) in &calls {
-        let mut stream = tls(node.grpc(), &member, OF_THE_CLUSTER).unwrap();
+        let mut stream = tls(node.grpc(), &peer, OF_THE_CLUSTER).unwrap();
         stream.write_all(&said(service, bytes)).unwrap();
         let mut heard = Heard::default();
         while heard.ended == 0 {
@@ -375,8 +380,8 @@ fn no_service_of_the_peers_says_or_takes_a_byte_without_a_certificate_of_the_clu
     assert_ne!(node.cluster()["members"], before["members"]);
 }
 
-/// Strangers who open a thousand connections a second, say nothing, and hold as many as these.
-fn crowd_the_door(addr: SocketAddr, held: usize, over: &AtomicBool) {
+/// Opens 1,000 silent connections per second until `over` is set, and keeps the latest `held` of them open.
+fn flood_with_connections(addr: SocketAddr, held: usize, over: &AtomicBool) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut crowd = VecDeque::new();
@@ -389,7 +394,7 @@ fn crowd_the_door(addr: SocketAddr, held: usize, over: &AtomicBool) {
             let socket = tokio::net::TcpSocket::new_v4().unwrap();
             let [.., high, low] = number.to_be_bytes();
             socket.bind((Ipv4Addr::new(127, 77, high, low), 0).into()).unwrap();
-            // One that is refused is one of the crowd, too.
+            // A refused connection also counts as part of the flood.
             crowd.extend(socket.connect(addr).await.ok());
             if crowd.len() > held {
                 crowd.pop_front();
@@ -399,39 +404,38 @@ fn crowd_the_door(addr: SocketAddr, held: usize, over: &AtomicBool) {
 }
 
 #[test]
-#[ignore = "needs the machine for itself; run by make test-long"]
-fn strangers_that_crowd_the_port_of_the_peers_keep_no_peer_out() {
+#[ignore = "needs the machine for itself; run by make verify PARTS=hostile"]
+fn connection_flood_on_peer_port_does_not_lock_out_peers() {
     const PLACES: usize = 128;
-    let _alone = Turn::alone();
     let setup = Setup::new();
     made(&setup.run_command(["tls", "init"]));
     let limit = PLACES.to_string();
-    let first = member(&setup, "a", "lally", None);
+    let first = node_info(&setup, "a", "lally", None);
     let first = first.args(["--max-peer-connections", &limit]).start_ready();
-    let second = member(&setup, "b", "lally", Some(first.grpc())).start_ready();
+    let second = node_info(&setup, "b", "lally", Some(first.grpc())).start_ready();
     ring::wait_joined([&first, &second]);
     let over = AtomicBool::new(false);
     thread::scope(|scope| {
-        // Also when what is looked at here fails.
+        // Stop the flood even if an assertion fails.
         let _over = until_dropped(&over);
-        scope.spawn(|| crowd_the_door(first.grpc(), 4 * PLACES, &over));
-        eventually("there is no place left", PATIENCE, || {
+        scope.spawn(|| flood_with_connections(first.grpc(), 4 * PLACES, &over));
+        eventually("there is no place left", TIMEOUT, || {
             let dropped = metric(&first, "lally_peer_handshakes_dropped_total");
             is(dropped > PLACES as u64, dropped)
         });
-        let third = member(&setup, "c", "lally", Some(first.grpc())).start_ready();
+        let third = node_info(&setup, "c", "lally", Some(first.grpc())).start_ready();
         ring::wait_joined([&first, &second, &third]);
         third.client().add_to("k", "v", 3).succeeded();
         first.client().add_to("k", "w", 3).succeeded();
         let open = metric(&first, "lally_peer_connections");
         assert!(open <= PLACES as u64 + 1, "{open} connections");
-        // None of those that were in had to go.
+        // No established connection was dropped.
         assert_eq!(metric(&first, "lally_peer_connections_refused_total"), 0);
         first.wait_for_log(&["dropping the oldest handshakes"]);
     });
 }
 
-/// Says that it is over, at the latest when this is dropped.
+/// Returns a guard that sets `over` when it is dropped.
 fn until_dropped(over: &AtomicBool) -> impl Drop {
     struct Over<'a>(&'a AtomicBool);
     impl Drop for Over<'_> {

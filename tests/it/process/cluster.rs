@@ -1,4 +1,4 @@
-//! Nodes together, with nothing broken: quorums, spreading, joining, leaving, refusing.
+//! Clusters without faults: quorums, replication, joining, leaving, and rejecting other clusters.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -7,11 +7,10 @@ use serde_json::json;
 
 use super::node::{Setup, free_port};
 use super::ring::{self, wait_equal, wait_joined, wait_state, wait_value};
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
 #[test]
-fn three_nodes_with_default_quorums_answer_success_and_spread_every_write() {
+fn default_quorums_succeed_and_replicate_every_write() {
     let nodes = ring::start(3, &[]);
     for (i, node) in nodes.iter().enumerate() {
         let key = format!("written-at-{i}");
@@ -26,19 +25,19 @@ fn three_nodes_with_default_quorums_answer_success_and_spread_every_write() {
         }
     }
     wait_equal(&nodes);
-    eventually("nothing is owed to anybody", PATIENCE * 2, || {
+    eventually("nothing is owed to anybody", TIMEOUT * 2, || {
         let clusters: Vec<_> = nodes.iter().map(super::node::Node::cluster).collect();
         let settled = clusters
             .iter()
             .flat_map(|cluster| cluster["members"].as_array().unwrap())
-            .filter(|member| member["state"] == "alive")
-            .all(|member| member["hints"] == 0 && member["in_sync"] == true);
+            .filter(|peer| peer["state"] == "alive")
+            .all(|peer| peer["hints"] == 0 && peer["in_sync"] == true);
         is(settled, format!("{clusters:?}"))
     });
 }
 
 #[test]
-fn the_other_nodes_are_listed_sorted() {
+fn nodes_endpoint_lists_peers_sorted() {
     let nodes = ring::start(3, &[]);
     for node in &nodes {
         let mut others: Vec<_> = nodes
@@ -57,8 +56,7 @@ fn the_other_nodes_are_listed_sorted() {
 }
 
 #[test]
-fn quorums_are_numbers_majorities_or_all_and_count_this_node() {
-    let _alone = Turn::alone();
+fn quorum_accepts_number_majority_or_all_and_counts_local_node() {
     let nodes = ring::start(3, &["--read-quorum", "majority", "--write-quorum", "all"]);
     for node in &nodes {
         let mut client = node.client();
@@ -90,7 +88,7 @@ fn quorums_are_numbers_majorities_or_all_and_count_this_node() {
 }
 
 #[test]
-fn a_read_sees_every_acknowledged_write_through_any_node() {
+fn quorum_read_sees_every_acknowledged_write() {
     let nodes = ring::start(3, &["--read-quorum", "2", "--write-quorum", "2"]);
     let mut clients: Vec<_> = nodes.iter().map(super::node::Node::client).collect();
     let mut last = String::new();
@@ -112,7 +110,7 @@ fn a_read_sees_every_acknowledged_write_through_any_node() {
 }
 
 #[test]
-fn concurrent_writers_of_one_key_leave_one_value_everywhere() {
+fn concurrent_writes_to_one_key_converge() {
     let nodes = ring::start(3, &[]);
     std::thread::scope(|scope| {
         for (i, node) in nodes.iter().enumerate() {
@@ -135,7 +133,7 @@ fn concurrent_writers_of_one_key_leave_one_value_everywhere() {
 }
 
 #[test]
-fn a_client_that_hangs_up_does_not_stop_the_write_from_spreading() {
+fn write_replicates_after_client_disconnects() {
     let nodes = ring::start(3, &[]);
     for i in 0..30 {
         let body = json!({"key": format!("k{i}"), "value": "v", "quorum": "all"});
@@ -149,7 +147,7 @@ fn a_client_that_hangs_up_does_not_stop_the_write_from_spreading() {
 }
 
 #[test]
-fn a_node_that_joins_gets_everything_and_has_it_after_a_restart() {
+fn joining_node_receives_all_data_and_persists_it() {
     let mut first = Setup::new().start_ready();
     let mut client = first.client();
     // 95,325 times eleven bytes, and one more: 1 MiB.
@@ -167,7 +165,7 @@ fn a_node_that_joins_gets_everything_and_has_it_after_a_restart() {
     }
     let mut joined = Setup::new().seed(first.grpc()).start_ready();
     wait_equal([&first, &joined]);
-    assert_eq!((joined.holdings().1, joined.holdings().2), (906, 100));
+    assert_eq!((joined.holdings().keys, joined.holdings().tombstones), (906, 100));
 
     // With the first node gone, and without a seed, it serves what it has.
     first.kill9();
@@ -182,11 +180,11 @@ fn a_node_that_joins_gets_everything_and_has_it_after_a_restart() {
     for i in 0..6 {
         assert!(client.get(&format!("large{i}")).value().as_deref() == Some(large), "large{i}");
     }
-    assert_eq!((joined.holdings().1, joined.holdings().2), (906, 100));
+    assert_eq!((joined.holdings().keys, joined.holdings().tombstones), (906, 100));
 }
 
 #[test]
-fn a_node_that_joins_under_load_misses_nothing() {
+fn node_joining_under_load_misses_no_write() {
     let first = Setup::new().start_ready();
     for i in 0..500 {
         first.client().add(&format!("before{i}"), "v").succeeded();
@@ -211,7 +209,7 @@ fn a_node_that_joins_under_load_misses_nothing() {
 }
 
 #[test]
-fn a_seed_that_is_not_up_yet_is_retried_until_it_is() {
+fn unreachable_seed_is_retried_until_it_is_up() {
     let port = free_port();
     let early = Setup::new().seed(format!("localhost:{port}")).start();
     let ready = early.client().ask("GET", "/readyz");
@@ -224,7 +222,7 @@ fn a_seed_that_is_not_up_yet_is_retried_until_it_is() {
 }
 
 #[test]
-fn a_node_that_stops_gracefully_has_left_and_comes_back() {
+fn gracefully_stopped_node_leaves_cluster_and_rejoins() {
     let mut nodes = ring::start(3, &[]);
     nodes[0].client().add("k", "v").succeeded();
     assert_eq!(nodes[2].terminate(), Some(0));
@@ -233,7 +231,7 @@ fn a_node_that_stops_gracefully_has_left_and_comes_back() {
         let listed = node.client().ask("GET", "/nodes").body;
         assert!(!listed.contains(&nodes[2].grpc().to_string()), "{listed}");
     }
-    // It does not count any more.
+    // The node that left no longer counts toward quorums.
     let all = nodes[0].client().add_to("k", "while it was away", "all").succeeded();
     assert_eq!(all.quorum(), (2, 2));
     nodes[2].restart_as(Setup::without_seeds);
@@ -244,7 +242,7 @@ fn a_node_that_stops_gracefully_has_left_and_comes_back() {
 }
 
 #[test]
-fn a_whole_cluster_comes_back_without_seeds() {
+fn whole_cluster_restarts_without_seeds() {
     let mut nodes = ring::start(3, &[]);
     for round in ["killed", "stopped"] {
         nodes[1].client().add_to("k", round, "all").succeeded();
@@ -268,13 +266,13 @@ fn a_whole_cluster_comes_back_without_seeds() {
 }
 
 #[test]
-fn nodes_of_different_clusters_refuse_each_other_and_both_say_so() {
+fn nodes_of_different_clusters_reject_each_other_and_log_it() {
     let mut lions = Setup::new().args(["--cluster-name", "lions"]).start_ready();
     lions.client().add("k", "of the lions").succeeded();
     let tigers = Setup::new().args(["--cluster-name", "tigers"]).seed(lions.grpc()).start();
     let refused = lions.wait_for_log(&["tigers", "cluster"]);
     assert!(refused.contains("WARN") || refused.contains("ERROR"), "{refused}");
-    eventually("the other side says so, too", PATIENCE, || {
+    eventually("the other side says so, too", TIMEOUT, || {
         let log = tigers.log();
         let said = log.lines().any(|line| {
             line.contains("lions")
@@ -292,7 +290,7 @@ fn nodes_of_different_clusters_refuse_each_other_and_both_say_so() {
 }
 
 #[test]
-fn a_joined_node_may_serve_as_a_seed_itself() {
+fn joined_node_can_act_as_seed() {
     let first = Setup::new().start_ready();
     let second = Setup::new().seed(first.grpc()).start_ready();
     let third = Setup::new().seed(second.grpc()).start_ready();

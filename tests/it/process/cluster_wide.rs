@@ -7,7 +7,7 @@ use super::node::{Finished, Node, Setup};
 use super::redis::{REDIS, address};
 use super::redis_client::{Redis, Reply};
 use super::ring;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 use super::watching::Watching;
 
 const LIBRARY: &str = "#!lua name=kept\nredis.register_function('kept', function() return 1 end)";
@@ -18,9 +18,9 @@ fn start() -> Vec<Node> {
     nodes
 }
 
-/// Waits until so many nodes have partitions, and nothing moves.
+/// Waits until `count` nodes own partitions and no move is in progress.
 fn wait_for_owners(node: &Node, count: usize) {
-    eventually("the layout is settled", 2 * PATIENCE, || {
+    eventually("the layout is settled", 2 * TIMEOUT, || {
         node.client().call("POST", "/layout", &json!({ "action": "apply" }));
         let layout = node.client().ask("GET", "/layout").json();
         let owners = layout["nodes"].as_array().unwrap().iter().filter(|it| it["partitions"] != 0);
@@ -56,13 +56,13 @@ fn backup(node: &Node, dir: &str) -> Finished {
 }
 
 #[test]
-fn listings_and_watches_have_all_keys_through_moves_and_failures_or_fail() {
+fn listings_and_watches_are_complete_or_fail_during_moves_and_outages() {
     let mut nodes = start();
     let keys: Vec<_> = (100..160).map(|number| format!("key:{number}")).collect();
     let watching = Watching::start(&nodes[0], &["key:"]);
     let write_and_check = |node: &Node, value: &str| {
         for key in &keys {
-            eventually("the write succeeds", PATIENCE, || {
+            eventually("the write succeeds", TIMEOUT, || {
                 let reply = node.client().add_to(key, value, 1);
                 is(reply.verdict() == "success", &reply.body)
             });
@@ -93,7 +93,7 @@ fn listings_and_watches_have_all_keys_through_moves_and_failures_or_fail() {
 }
 
 #[test]
-fn a_cluster_imports_what_one_node_does_and_its_backup_restores_that() {
+fn partitioned_import_and_backup_match_single_node() {
     let nodes = start();
     let [single, restored] = [(); 2].map(|()| Setup::new().args(REDIS).start_ready());
     let commands = b"*7\r\n$4\r\nMSET\r\n$2\r\nm1\r\n$1\r\n1\r\n$2\r\nm2\r\n$1\r\n2\r\n$2\r\nm3\r\n$1\r\n3\r\n\

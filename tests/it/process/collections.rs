@@ -1,4 +1,4 @@
-//! Maps, sets, counters and conditional writes, through several nodes at the same time.
+//! Hashes, sets, counters and conditional writes, through several nodes at the same time.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use super::client::{Client, JSON, Reply};
 use super::node::{Node, Setup};
 use super::ring;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 use crate::results;
 
-/// Clients of each node that count at the same time.
+/// How many clients per node increment concurrently.
 const CLIENTS: usize = 16;
 
 fn number(reply: &Reply) -> u64 {
@@ -25,7 +25,7 @@ fn increment(client: &mut Client, key: &str) -> Reply {
     client.call("POST", "/increment", &json!({ "key": key }))
 }
 
-/// Calls this for each of these nodes on a thread of its own, all at the same time.
+/// Runs `call` concurrently with one client for each of `nodes`, and returns the results.
 fn at_once<T: Send>(nodes: &[&Node], call: impl Fn(Client) -> T + Sync) -> Vec<T> {
     thread::scope(|scope| {
         let call = &call;
@@ -35,7 +35,7 @@ fn at_once<T: Send>(nodes: &[&Node], call: impl Fn(Client) -> T + Sync) -> Vec<T
 }
 
 #[test]
-fn each_increment_returns_another_number_whichever_nodes_are_asked() {
+fn concurrent_increments_return_unique_numbers_across_nodes() {
     let nodes = ring::start(3, &[]);
     let clients: Vec<_> = nodes.iter().cycle().take(12).collect();
     let numbers = at_once(&clients, |mut client| {
@@ -51,7 +51,7 @@ fn each_increment_returns_another_number_whichever_nodes_are_asked() {
 }
 
 #[test]
-fn one_of_several_clients_wins_a_name() {
+fn concurrent_if_absent_writes_have_one_winner() {
     let nodes = ring::start(3, &[]);
     let clients: Vec<_> = nodes.iter().cycle().take(6).collect();
     for round in 0..100 {
@@ -66,7 +66,7 @@ fn one_of_several_clients_wins_a_name() {
 }
 
 #[test]
-fn a_rate_limiter_counts_each_request_and_begins_again() {
+fn rate_limiter_counts_every_request_and_resets_after_window() {
     let nodes = ring::start(3, &[]);
     let clients: Vec<_> = nodes.iter().cycle().take(9).collect();
     let body = json!({ "operations": [
@@ -86,7 +86,7 @@ fn a_rate_limiter_counts_each_request_and_begins_again() {
             results.iter().map(|result| result[1]["expires"].as_str()).collect();
         assert_eq!(ends.len(), 1, "{ends:?}");
     }
-    eventually("the window has ended", PATIENCE, || {
+    eventually("the window has ended", TIMEOUT, || {
         let left = nodes[1].client().get("rate").value();
         is(left.is_none(), format!("{left:?}"))
     });
@@ -94,9 +94,9 @@ fn a_rate_limiter_counts_each_request_and_begins_again() {
     assert_eq!(again["results"][0]["value"], "1");
 }
 
-/// `LALLY_TEST_INCREMENTS` increments instead of 20,000.
+/// Runs 20,000 increments, or as many as `LALLY_TEST_INCREMENTS` says.
 #[test]
-#[ignore = "a campaign; run by make increments"]
+#[ignore = "a campaign; run by make verify PARTS=increments"]
 fn no_increment_is_lost_while_nodes_are_killed() {
     let expected = results::from_env("LALLY_TEST_INCREMENTS").unwrap_or(20_000_u64);
     let mut nodes = ring::start(3, &[]);
@@ -112,7 +112,7 @@ fn no_increment_is_lost_while_nodes_are_killed() {
                     Ok(reply) if reply.status == 200 && reply.verdict() == "success" => Some(true),
                     // It was refused, and may be tried again.
                     Ok(reply) if reply.status == 503 => None,
-                    // Nobody listened.
+                    // The node was not listening.
                     Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => None,
                     _ => Some(false),
                 };
@@ -169,7 +169,7 @@ fn no_increment_is_lost_while_nodes_are_killed() {
 }
 
 #[test]
-fn long_members_come_in_pages_that_fit_into_a_message() {
+fn large_hash_is_paged_to_fit_message_size() {
     let nodes = ring::start(2, &[]);
     let value = "v".repeat(100_000);
     for number in 0..30 {
@@ -196,7 +196,7 @@ fn long_members_come_in_pages_that_fit_into_a_message() {
 }
 
 #[test]
-fn a_batch_keeps_the_order_between_a_key_and_its_members() {
+fn batch_orders_operations_on_key_and_its_members() {
     let node = Setup::new().start_ready();
     let old = json!({ "add": { "key": "k", "member": "old" } });
     for _ in 0..50 {
@@ -213,7 +213,7 @@ fn a_batch_keeps_the_order_between_a_key_and_its_members() {
 }
 
 #[test]
-fn the_commands_change_show_and_move_maps_sets_and_counters() {
+fn cli_edits_exports_and_imports_hashes_sets_and_counters() {
     let (node, other) = (Setup::new().start_ready(), Setup::new().start_ready());
     let setup = Setup::new();
     let addr = node.http().to_string();
@@ -250,7 +250,7 @@ fn the_commands_change_show_and_move_maps_sets_and_counters() {
     assert_eq!(imported.code, Some(0), "{}", imported.stderr);
     let again = setup.run_command(["export", "--addr", &there]).stdout;
     let sorted = |text: &str| {
-        // When it expires differs a little.
+        // Expiry times differ slightly, so they are cut off.
         let mut lines: Vec<_> = text
             .lines()
             .map(|line| line.split(",\"exp").next().unwrap())
@@ -263,7 +263,7 @@ fn the_commands_change_show_and_move_maps_sets_and_counters() {
 }
 
 #[test]
-fn an_import_does_not_bring_back_a_map_that_has_expired() {
+fn import_does_not_resurrect_expired_hash() {
     let (node, setup) = (Setup::new().start_ready(), Setup::new());
     let run = |args: &[&str]| {
         let done = setup.run_command([args, &["--addr", &node.http().to_string()]].concat());
@@ -278,7 +278,7 @@ fn an_import_does_not_bring_back_a_map_that_has_expired() {
     fs::write(setup.dir().join("all.jsonl"), exported + by_hand).unwrap();
     run(&["add", "renewed", "new", "--member", "user"]);
     assert!(run(&["import", "all.jsonl"]).contains("2 lines skipped"));
-    eventually("the imported map has expired", PATIENCE, || {
+    eventually("the imported map has expired", TIMEOUT, || {
         let keys = run(&["keys"]);
         is(keys == "renewed\n", keys)
     });

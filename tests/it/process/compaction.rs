@@ -1,5 +1,5 @@
-//! A log that is compacted: by command, by itself, under load and kills (see also [`kills`]),
-//! on a disk without room, and in a cluster.
+//! Log compaction: on request, automatic, under load and kills (see also [`kills`]),
+//! on a full disk, and in a cluster.
 //!
 //! [`kills`]: super::super::fire
 
@@ -12,14 +12,14 @@ use serde_json::json;
 use super::client::{Client, Reply};
 use super::node::{Node, Setup};
 use super::ring::{self, wait_equal, wait_value};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 use crate::small_disk::SmallDisk;
 
 fn compact(client: &mut Client) -> Reply {
     client.ask("POST", "/admin/compact")
 }
 
-/// The files of the log, and their bytes together.
+/// The names of the log files, and their total size in bytes.
 fn log_files(node: &Node) -> (Vec<String>, u64) {
     let files = fs::read_dir(node.setup().data_dir().join("log")).unwrap();
     let files = files.map(|file| file.unwrap());
@@ -32,7 +32,7 @@ fn log_files(node: &Node) -> (Vec<String>, u64) {
 }
 
 #[test]
-fn a_compacted_log_is_short_and_says_the_same() {
+fn compaction_shrinks_log_and_preserves_data() {
     let mut node = Setup::new().start_ready();
     let mut client = node.client();
     for turn in 0..50 {
@@ -52,7 +52,7 @@ fn a_compacted_log_is_short_and_says_the_same() {
         (Some(before), Some(after))
     );
     assert!(after * 20 < before, "{before} {after}");
-    // What the log is about must be written down once more after that, and a second time.
+    // The data must survive a restart and another compaction, twice.
     client.add("after", "v").succeeded();
     let held = node.holdings();
     for _ in 0..2 {
@@ -74,7 +74,7 @@ fn a_compacted_log_is_short_and_says_the_same() {
 }
 
 #[test]
-fn a_stop_during_a_compaction_is_a_stop_like_any_other() {
+fn shutdown_during_compaction_is_clean() {
     const KEYS: u64 = 100;
     let mut node = Setup::new().start_ready();
     let mut client = node.client();
@@ -84,27 +84,27 @@ fn a_stop_during_a_compaction_is_a_stop_like_any_other() {
     }
     let log_dir = node.setup().data_dir().join("log");
     thread::scope(|scope| {
-        // Whatever it is answered.
+        // The response does not matter.
         scope.spawn(move || drop(client.try_send("POST", "/admin/compact", &[], b"")));
-        eventually("a snapshot is written", PATIENCE, || {
+        eventually("a snapshot is written", TIMEOUT, || {
             is(log_dir.join("0000000000000002.snap.new").exists(), "no draft")
         });
         assert_eq!(node.terminate(), Some(0));
     });
     node.restart();
     node.wait_ready();
-    assert_eq!(node.holdings().1, KEYS);
+    assert_eq!(node.holdings().keys, KEYS);
 }
 
 #[test]
-fn a_log_that_grows_beyond_twice_its_data_is_compacted_by_itself() {
+fn log_compacts_automatically_at_twice_data_size() {
     let node = Setup::new().args(["--fsync", "never"]).start_ready();
     let mut client = node.client();
     let value = "x".repeat(1 << 20);
     for turn in 0..70 {
         client.add(&format!("k{}", turn % 3), &value).succeeded();
     }
-    eventually("the log is short", PATIENCE, || {
+    eventually("the log is short", TIMEOUT, || {
         let (files, bytes) = log_files(&node);
         is(bytes < 32 << 20, format!("{files:?} of {bytes} bytes"))
     });
@@ -113,7 +113,7 @@ fn a_log_that_grows_beyond_twice_its_data_is_compacted_by_itself() {
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn without_room_for_the_copy_the_log_stays_as_it_is() {
+fn compaction_on_full_disk_fails_and_keeps_log() {
     let setup = Setup::new();
     let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     let mut node = setup.start_ready();
@@ -136,7 +136,7 @@ fn without_room_for_the_copy_the_log_stays_as_it_is() {
     node.kill9();
     node.restart();
     node.wait_ready();
-    assert_eq!((node.holdings().1, node.holdings().2), (20, 1));
+    assert_eq!((node.holdings().keys, node.holdings().tombstones), (20, 1));
     let setup = node.setup().clone();
     drop(node);
     drop(disk);
@@ -144,7 +144,7 @@ fn without_room_for_the_copy_the_log_stays_as_it_is() {
 }
 
 #[test]
-fn a_cluster_whose_logs_are_compacted_under_load_loses_nothing() {
+fn compaction_under_load_loses_no_data_in_cluster() {
     let mut nodes = ring::start(3, &["--write-quorum", "majority"]);
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! Every setting, in every layer, with an effect that can be seen from outside; and every mistake.
+//! Every setting takes visible effect from every layer (file, environment, flag). Invalid values are rejected.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use super::client::Client;
 use super::node::{Node, Setup, file_with, free_port};
 use super::ring;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// Where a setting is written down.
+/// Where a setting is specified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Layer {
     Yaml,
@@ -21,7 +21,7 @@ enum Layer {
 
 const LAYERS: [Layer; 4] = [Layer::Yaml, Layer::Env, Layer::Flag, Layer::FlagWithUnderscores];
 
-/// A setup with these settings in that layer, and no ports but those among them.
+/// A setup with `settings` in `layer`. Ports are set only if `settings` contains them.
 fn with(layer: Layer, settings: &[(&str, &str)]) -> Setup {
     let bare = Setup::new().http_port(None).grpc_port(None);
     match layer {
@@ -47,7 +47,7 @@ fn with(layer: Layer, settings: &[(&str, &str)]) -> Setup {
 const FREE_PORTS: [(&str, &str); 2] = [("http_port", "0"), ("grpc_port", "0")];
 
 #[test]
-fn every_setting_is_taken_from_every_layer() {
+fn every_setting_is_read_from_every_layer() {
     for layer in LAYERS {
         let (http_port, grpc_port) = (free_port(), free_port());
         let node = with(
@@ -86,7 +86,7 @@ fn every_setting_is_taken_from_every_layer() {
 }
 
 #[test]
-fn without_any_setting_the_defaults_hold() {
+fn defaults_apply_without_settings() {
     let node = Setup::new().start_ready();
     assert!(node.http().ip().is_loopback() && node.grpc().ip().is_loopback());
     assert_eq!(node.client().get("k").quorum(), (1, 1));
@@ -100,9 +100,9 @@ fn without_any_setting_the_defaults_hold() {
     assert!(!node.log().contains("DEBUG"), "{}", node.log());
 }
 
-/// The default ports are named in the refusal when they are taken; whoever takes them.
+/// Occupies the default ports, unless another process already has, and checks that the errors name them.
 #[test]
-fn the_default_ports_are_3000_and_50071() {
+fn default_ports_are_3000_and_50071() {
     let _taken: Vec<_> =
         [3000, 50071].map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port))).into();
     Setup::new().http_port(None).run().refused(1, &["3000"]);
@@ -110,7 +110,7 @@ fn the_default_ports_are_3000_and_50071() {
 }
 
 #[test]
-fn fresh_starts_empty_from_every_layer_and_keeps_the_old_log_aside() {
+fn fresh_setting_starts_empty_and_moves_old_log_aside() {
     for layer in LAYERS {
         let mut node = Setup::new().start_ready();
         node.client().add("old", "needle-of-the-old-log").succeeded();
@@ -131,7 +131,7 @@ fn fresh_starts_empty_from_every_layer_and_keeps_the_old_log_aside() {
 }
 
 #[test]
-fn replay_log_takes_another_nodes_log_from_every_layer() {
+fn replay_log_setting_loads_log_of_another_node() {
     let mut other = Setup::new().start_ready();
     for i in 0..50 {
         other.client().add(&format!("theirs-{i}"), &format!("their-value-{i}")).succeeded();
@@ -177,7 +177,7 @@ fn replay_log_takes_another_nodes_log_from_every_layer() {
 }
 
 #[test]
-fn seeds_are_taken_from_every_layer_and_form() {
+fn seeds_are_read_from_every_layer_and_format() {
     let first = Setup::new().start_ready();
     let live = first.grpc().to_string();
     let by_name = format!("localhost:{}", first.grpc().port());
@@ -203,14 +203,14 @@ fn seeds_are_taken_from_every_layer_and_form() {
 }
 
 #[test]
-fn an_ipv6_seed_is_understood() {
-    // Nobody listens there: what counts is that the form is not refused.
+fn ipv6_seed_is_accepted() {
+    // Nothing listens there. The test only checks that the address is accepted.
     let node = Setup::new().args(["--seed-node", &format!("[::1]:{}", free_port())]).start();
     assert_eq!(node.client().ask("GET", "/healthz").status, 200);
 }
 
 #[test]
-fn the_configuration_file_is_found_by_flag_by_environment_and_by_its_default_name() {
+fn config_file_is_found_by_flag_environment_or_default_name() {
     let write = |setup: &Setup, name: &str, quorum: u64| {
         fs::write(setup.dir().join(name), format!("read_quorum: {quorum}\n")).unwrap();
     };
@@ -230,7 +230,7 @@ fn the_configuration_file_is_found_by_flag_by_environment_and_by_its_default_nam
 }
 
 #[test]
-fn a_later_layer_overrides_an_earlier_one() {
+fn flags_override_environment_which_overrides_file() {
     let yaml = Setup::new()
         .yaml("read_quorum: 2\nwrite_quorum: 2\ncluster_name: from-yaml\nlog_format: json\n");
     let env = yaml
@@ -256,7 +256,7 @@ fn a_later_layer_overrides_an_earlier_one() {
 }
 
 #[test]
-fn a_flag_may_carry_its_value_behind_an_equals_sign() {
+fn flag_accepts_value_after_equals_sign() {
     let node = Setup::new()
         .http_port(None)
         .grpc_port(None)
@@ -266,14 +266,14 @@ fn a_flag_may_carry_its_value_behind_an_equals_sign() {
 }
 
 #[test]
-fn the_log_level_may_come_from_rust_log() {
+fn rust_log_sets_log_level() {
     let node = Setup::new().env("RUST_LOG", "debug").start_ready();
     node.client().add("k", "v").succeeded();
     node.wait_for_log(&["DEBUG"]);
 }
 
 #[test]
-fn a_higher_log_level_silences_information() {
+fn warn_level_hides_info_messages() {
     let node = Setup::new()
         .http_port(Some(free_port()))
         .grpc_port(Some(free_port()))
@@ -284,7 +284,7 @@ fn a_higher_log_level_silences_information() {
 }
 
 #[test]
-fn the_example_file_of_the_description_starts_a_node_with_the_defaults() {
+fn example_config_file_starts_node_with_defaults() {
     let node = Setup::new().yaml(include_str!("../../fixtures/lally.yml")).start_ready();
     assert_eq!(node.client().get("k").quorum(), (1, 1));
     assert_eq!(node.client().add("k", "v").succeeded().quorum(), (1, 1));
@@ -292,7 +292,7 @@ fn the_example_file_of_the_description_starts_a_node_with_the_defaults() {
 }
 
 #[test]
-fn none_null_tilde_nothing_and_absent_are_the_same() {
+fn none_null_tilde_and_empty_all_mean_unset() {
     for nothing in ["None", "null", "~", "", "\"None\""] {
         let node = Setup::new()
             .yaml(&format!("replay_log: {nothing}\nseed_node: {nothing}\n"))
@@ -305,7 +305,7 @@ fn none_null_tilde_nothing_and_absent_are_the_same() {
 }
 
 #[test]
-fn foreign_variables_of_the_environment_do_no_harm() {
+fn unrelated_environment_variables_are_ignored() {
     // What Kubernetes injects for a service that is called "lally".
     let node = Setup::new()
         .env("LALLY_PORT", "tcp://10.0.0.1:3000")
@@ -316,19 +316,19 @@ fn foreign_variables_of_the_environment_do_no_harm() {
 }
 
 #[test]
-fn an_advertised_host_without_a_port_gets_the_real_one() {
+fn advertised_host_without_port_gets_bound_port() {
     let node = Setup::new().args(["--advertise-addr", "localhost"]).start_ready();
     let expected = format!("localhost:{}", node.grpc().port());
     assert_eq!(node.cluster()["node"]["grpc_addr"], expected);
     let other = Setup::new().seed(node.grpc()).start_ready();
-    eventually("the peer lists the advertised address", PATIENCE, || {
+    eventually("the peer lists the advertised address", TIMEOUT, || {
         let nodes = other.client().ask("GET", "/nodes").body;
         is(nodes.contains(&expected), nodes)
     });
 }
 
 #[test]
-fn a_wildcard_bind_advertises_the_address_of_the_route_to_the_seed() {
+fn wildcard_bind_advertises_address_that_routes_to_seed() {
     let first = Setup::new().start_ready();
     let port = free_port();
     let joiner = Setup::new()
@@ -337,19 +337,19 @@ fn a_wildcard_bind_advertises_the_address_of_the_route_to_the_seed() {
         .seed(first.grpc())
         .start();
     let grpc = joiner.grpc().port();
-    eventually("joined", PATIENCE, || {
+    eventually("joined", TIMEOUT, || {
         let ready = Client::new((Ipv4Addr::LOCALHOST, port).into()).ask("GET", "/readyz");
         is(ready.status == 200, ready.body)
     });
-    eventually("reachable by the address of the route", PATIENCE, || {
+    eventually("reachable by the address of the route", TIMEOUT, || {
         let nodes = first.client().ask("GET", "/nodes").body;
         is(nodes.contains(&format!("127.0.0.1:{grpc}")), nodes)
     });
 }
 
 #[test]
-fn the_request_timeout_bounds_a_request_from_every_layer() {
-    let _alone = super::turn::Turn::alone();
+#[ignore = "needs the machine for itself; run by make test-system"]
+fn request_timeout_applies_from_every_layer() {
     let first = Setup::new().start_ready();
     let seed = first.grpc();
     let timeouts = [(Layer::Yaml, 300), (Layer::Env, 500), (Layer::Flag, 700)];
@@ -383,13 +383,13 @@ fn the_request_timeout_bounds_a_request_from_every_layer() {
 }
 
 #[test]
-fn the_data_directory_is_created_for_the_owner_alone() {
+fn data_directory_is_created_with_mode_700() {
     let node = Setup::new().args(["--data-dir", "deep/er/data"]).start_ready();
     let mode = fs::metadata(node.setup().dir().join("deep/er/data")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o700, "{mode:o}");
 }
 
-/// A mistaken value, and words of which at least one must be in the message beside the key.
+/// Invalid settings: the key, the value, and words of which the error must contain at least one.
 const MISTAKES: &[(&str, &str, &[&str])] = &[
     ("http_port", "65536", &["65535", "number", "integer", "port"]),
     ("http_port", "many", &["65535", "number", "integer"]),
@@ -417,7 +417,7 @@ const MISTAKES: &[(&str, &str, &[&str])] = &[
 ];
 
 #[test]
-fn every_mistake_is_refused_in_every_layer_with_its_key_and_the_expected_form() {
+fn invalid_value_error_names_key_and_expected_format() {
     for (key, value, expected) in MISTAKES {
         for layer in LAYERS {
             let mut settings: Vec<_> =
@@ -448,7 +448,7 @@ fn every_mistake_is_refused_in_every_layer_with_its_key_and_the_expected_form() 
 }
 
 #[test]
-fn a_file_may_begin_with_a_byte_order_mark_and_name_the_home_directory() {
+fn config_file_accepts_byte_order_mark_and_tilde_paths() {
     let setup = Setup::new().yaml("\u{feff}data_dir: ~/lally\n");
     let home = setup.dir().join("home");
     let node = setup.env("HOME", &home.display().to_string()).start_ready();
@@ -456,7 +456,7 @@ fn a_file_may_begin_with_a_byte_order_mark_and_name_the_home_directory() {
 }
 
 #[test]
-fn a_file_that_is_wrong_is_refused_with_its_name_and_the_key() {
+fn invalid_config_file_error_names_file_and_key() {
     let wrong: &[(&str, &[&str])] = &[
         ("no_such_key: 1\n", &["no_such_key"]),
         ("http-port: 0\n", &["http-port"]),
@@ -483,7 +483,7 @@ fn a_file_that_is_wrong_is_refused_with_its_name_and_the_key() {
 }
 
 #[test]
-fn contradictions_are_refused_before_anything_is_touched() {
+fn conflicting_settings_are_rejected_before_touching_disk() {
     let port = free_port().to_string();
     let equal_ports = [("http_port", port.as_str()), ("grpc_port", &port)];
     for layer in LAYERS {
@@ -507,7 +507,7 @@ fn contradictions_are_refused_before_anything_is_touched() {
 }
 
 #[test]
-fn a_configuration_file_that_does_not_exist_is_refused_by_name() {
+fn missing_config_file_error_names_file() {
     for setup in [
         Setup::new().args(["--config", "missing.yml"]),
         Setup::new().env("LALLY_CONFIG", "missing.yml"),
@@ -518,7 +518,7 @@ fn a_configuration_file_that_does_not_exist_is_refused_by_name() {
 }
 
 #[test]
-fn unknown_flags_and_words_are_usage_errors() {
+fn unknown_flags_and_subcommands_are_usage_errors() {
     for args in [["--no-such-flag", "1"], ["run", "now"], ["--http-port", "x"]] {
         let setup = Setup::new().http_port(None).args(args);
         setup.run().refused(2, &["error"]);
@@ -527,14 +527,14 @@ fn unknown_flags_and_words_are_usage_errors() {
 }
 
 #[test]
-fn a_loopback_bind_with_a_seed_elsewhere_is_refused_with_the_flag_to_add() {
+fn loopback_bind_with_remote_seed_is_rejected_with_hint() {
     let setup = Setup::new().args(["--seed-node", "192.0.2.1:50071"]);
     setup.run().refused(2, &["error", "192.0.2.1", "--bind"]);
     assert!(!setup.data_dir().exists());
 }
 
 #[test]
-fn a_replay_log_that_cannot_be_read_is_refused_and_changes_nothing() {
+fn unreadable_replay_log_is_rejected_and_changes_nothing() {
     let mut node = Setup::new().start_ready();
     node.client().add("k", "v").succeeded();
     assert_eq!(node.terminate(), Some(0));
@@ -553,7 +553,7 @@ fn a_replay_log_that_cannot_be_read_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn help_names_every_flag_and_version_the_version() {
+fn help_lists_flags_and_version_prints_version() {
     let help = Setup::new().http_port(None).grpc_port(None).args(["--help"]).run();
     assert_eq!(help.code, Some(0));
     for flag in [

@@ -1,11 +1,10 @@
-//! What reads may see: confirmed reads, and what last-writer-wins cannot give.
+//! Read consistency: what confirmed reads guarantee, and the limits of last-writer-wins.
 
 use serde_json::json;
 
 use super::client::Client;
 use super::node::{Node, Setup};
 use super::ring::{self, wait_equal};
-use super::turn::Turn;
 
 const ANSWER: &str = "{status,key,value,timestamp,quorum{required,achieved},message}";
 
@@ -14,7 +13,7 @@ fn get_confirmed(client: &mut Client, key: &str) -> super::client::Reply {
 }
 
 #[test]
-fn a_read_says_how_consistent_it_has_to_be_and_nothing_else_does() {
+fn consistency_field_is_validated_and_accepted_only_on_reads() {
     let node = Setup::new().start_ready();
     let mut client = node.client();
     client.add("k", "v").succeeded();
@@ -38,7 +37,7 @@ fn a_read_says_how_consistent_it_has_to_be_and_nothing_else_does() {
 }
 
 #[test]
-fn what_a_confirmed_read_answers_a_majority_holds() {
+fn confirmed_read_returns_value_held_by_majority() {
     let nodes = ring::start(3, &[]);
     let mut clients: Vec<_> = nodes.iter().map(Node::client).collect();
     for i in 0..60 {
@@ -60,7 +59,7 @@ fn what_a_confirmed_read_answers_a_majority_holds() {
 }
 
 #[test]
-fn without_a_majority_a_confirmed_read_is_partial_and_says_so() {
+fn confirmed_read_without_majority_is_partial() {
     let mut nodes = ring::start(3, &[]);
     nodes[0].client().add_to("k", "v", "all").succeeded();
     nodes[1].kill9();
@@ -77,7 +76,7 @@ const CLIENTS: usize = 6;
 const COUNTERS: usize = 3;
 const ROUNDS: usize = 20;
 
-/// Reads a counter and writes it back one higher; the two are not one operation.
+/// Reads a counter and writes it back one higher. This is not atomic.
 fn increment(client: &mut Client, counter: &str, consistency: &str) {
     let reply = client
         .call("POST", "/get", &json!({"key": counter, "consistency": consistency}))
@@ -95,12 +94,11 @@ fn total(nodes: &[Node], counters: &[String]) -> usize {
     counters.iter().map(count).sum()
 }
 
-/// The figure is quoted in docs/consistency.md:
+/// Measures how many increments are lost. docs/consistency.md quotes the result of:
 /// `cargo test --test it -- --ignored --nocapture increments_by_reading_and_writing`.
 #[test]
-#[ignore = "measures what the documents quote; run by make test-long"]
-fn increments_by_reading_and_writing_are_lost_when_clients_are_concurrent() {
-    let _alone = Turn::alone();
+#[ignore = "measures what the documents quote; run by make verify PARTS=long"]
+fn increments_by_reading_and_writing_are_lost_under_concurrency() {
     for (quorum, consistency) in [("1", "default"), ("majority", "confirmed")] {
         let nodes = ring::start(3, &["--read-quorum", quorum, "--write-quorum", quorum]);
         let counters: Vec<_> = (0..COUNTERS).map(|i| format!("counter-{i}")).collect();
@@ -129,7 +127,7 @@ fn increments_by_reading_and_writing_are_lost_when_clients_are_concurrent() {
 }
 
 #[test]
-fn increments_one_after_another_are_all_counted_whichever_node_is_asked() {
+fn sequential_read_modify_write_loses_no_increment() {
     let nodes = ring::start(3, &["--write-quorum", "majority"]);
     let mut clients: Vec<_> = nodes.iter().map(Node::client).collect();
     for i in 0..60 {

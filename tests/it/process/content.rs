@@ -5,7 +5,7 @@ use std::fs;
 use super::node::{Setup, file_with};
 use super::ring::{self, wait_equal, wait_joined};
 
-/// Text that breaks formats which separate, quote, terminate or measure carelessly.
+/// Strings that break formats with careless separators, quoting, terminators or length fields.
 fn texts() -> Vec<String> {
     let mut texts: Vec<String> = [
         "",
@@ -42,10 +42,10 @@ fn texts() -> Vec<String> {
 }
 
 #[test]
-fn any_text_comes_back_byte_for_byte_after_sigkill_and_restart_on_every_node() {
+fn any_text_value_survives_sigkill_unchanged_on_every_node() {
     let mut nodes = ring::start(3, &[]);
     let mut texts = texts();
-    // What the log itself looks like, as far as it is text: a value that imitates a record.
+    // Also store the log file's own content, as a value that imitates a record.
     nodes[0].client().add_to("needle", "needle-in-the-log", "all").succeeded();
     let (log, _) = file_with(&nodes[0].setup().data_dir(), "needle-in-the-log");
     let bytes = fs::read(log).unwrap();
@@ -62,7 +62,7 @@ fn any_text_comes_back_byte_for_byte_after_sigkill_and_restart_on_every_node() {
                 let brief: String = text.chars().take(60).collect();
                 assert!(value.as_ref() == Some(text), "{when}, node {n}: {brief:?} changed");
             }
-            assert_eq!(node.holdings().1, texts.len() as u64 + 1, "{when}, node {n}");
+            assert_eq!(node.holdings().keys, texts.len() as u64 + 1, "{when}, node {n}");
         }
     };
     check(&nodes, "before");
@@ -78,7 +78,7 @@ fn any_text_comes_back_byte_for_byte_after_sigkill_and_restart_on_every_node() {
 }
 
 #[test]
-fn any_key_is_found_again_after_sigkill() {
+fn any_text_key_survives_sigkill() {
     let mut node = Setup::new().start_ready();
     let keys: Vec<_> = texts()
         .into_iter()
@@ -95,11 +95,11 @@ fn any_key_is_found_again_after_sigkill() {
         assert_eq!(reply.value(), Some(i.to_string()), "{key:?}");
         assert_eq!(&reply.text("key"), key);
     }
-    assert_eq!(node.holdings().1, keys.len() as u64);
+    assert_eq!(node.holdings().keys, keys.len() as u64);
 }
 
 #[test]
-fn a_timestamp_is_the_same_on_every_node_and_after_a_restart() {
+fn timestamp_is_identical_across_nodes_and_restarts() {
     let mut nodes = ring::start(2, &[]);
     let written = nodes[0].client().add_to("k", "v", 2).succeeded().timestamp();
     assert_eq!(nodes[1].client().get_from("k", 1).timestamp(), written);

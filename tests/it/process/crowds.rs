@@ -1,6 +1,6 @@
-//! Crowds of connections that want nothing, or want it slowly: they are held or refused, and who is
-//! being served notices little of them. And a node without file descriptors, which goes on once it has
-//! some again. `make hostile` does the first with ten times as many.
+//! Floods of idle or slow connections are held or refused, and barely affect active clients. `make verify PARTS=hostile`
+//! runs this with ten times as many connections. Also tests that a node recovers from running out of file
+//! descriptors.
 
 use std::fmt::Write as _;
 use std::io::{ErrorKind, Read, Write};
@@ -15,10 +15,9 @@ use super::client::{Client, open};
 use super::mutation::{metric, open_files, resident_kib};
 use super::node::{Node, Setup};
 use super::ring;
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// What a busy machine may add to any request.
+/// The latency that a busy machine may add to any request.
 const NOISE: Duration = Duration::from_millis(25);
 
 /// The 99th percentile of the times of reads and writes on one connection.
@@ -51,7 +50,7 @@ fn is_refused(stream: &mut TcpStream) -> bool {
     }
 }
 
-/// So many connections that send this and then nothing.
+/// Opens `count` connections that send `begin` and then stay silent.
 fn crowd(addr: SocketAddr, count: usize, begin: &[u8]) -> Vec<TcpStream> {
     let connect = |_| {
         let mut stream = open(addr).unwrap();
@@ -76,13 +75,12 @@ fn sizes() -> Sizes {
 }
 
 #[test]
-#[ignore = "a campaign; run by make hostile"]
-fn idle_and_slow_connections_are_held_or_refused_and_cost_who_is_served_little() {
-    let _alone = Turn::alone();
+#[ignore = "a campaign; run by make verify PARTS=hostile"]
+fn idle_and_slow_connections_barely_delay_active_clients() {
     let sizes = sizes();
     let limit = sizes.connections.to_string();
     let node = Setup::new().args(["--max-connections", &limit]);
-    // So that who is held is still there when it is counted.
+    // Long timeouts keep held connections open until they are counted.
     let node =
         node.args(["--header-read-timeout", "60s", "--body-read-timeout", "60s"]).start_ready();
     let addr = node.http();
@@ -119,7 +117,7 @@ fn idle_and_slow_connections_are_held_or_refused_and_cost_who_is_served_little()
         assert!(served < before * 5 + NOISE, "{name}: {served:?}, without them {before:?}");
         assert!(open_files(&node) <= sizes.connections + 64, "{} files", open_files(&node));
         drop(crowd);
-        eventually("they are gone", PATIENCE, || {
+        eventually("they are gone", TIMEOUT, || {
             let open = metric(&node, "lally_http_connections");
             is(open <= 2, open)
         });
@@ -143,11 +141,11 @@ fn idle_and_slow_connections_are_held_or_refused_and_cost_who_is_served_little()
     });
 }
 
-/// A few more than a node needs to run; as in the command below.
+/// The file descriptor limit in the `ulimit` command below: a few more than a node needs.
 const DESCRIPTORS: usize = 64;
 
 #[test]
-fn a_node_without_file_descriptors_goes_on_once_it_has_some() {
+fn node_recovers_from_file_descriptor_exhaustion() {
     let limited = ["sh", "-c", "ulimit -n 64; exec \"$0\" \"$@\""];
     let first = Setup::new().start_ready();
     let mut node = Setup::new().under(limited).seed(first.grpc()).start_ready();
@@ -164,26 +162,26 @@ fn a_node_without_file_descriptors_goes_on_once_it_has_some() {
         first.client().add_to("k", "before", 2).succeeded();
         let crowd = crowd(addr, 2 * DESCRIPTORS, b"");
         node.wait_for_log(&[complaint]);
-        // Who is connected is served, and peers are, on the connections that they have.
+        // Existing client and peer connections are still served.
         client.add("k", "during").succeeded();
         first.client().add_to("k", "both", 2).succeeded();
-        // Twenty attempts in a second, and not as many as a core can make.
+        // The node retries `accept` about 20 times per second instead of spinning.
         let busy = cpu_time(&node);
         let began = Instant::now();
-        eventually("a second has passed", PATIENCE, || {
+        eventually("a second has passed", TIMEOUT, || {
             is(began.elapsed() > Duration::from_secs(1), "")
         });
         let busy = cpu_time(&node).saturating_sub(busy);
         assert!(busy < began.elapsed() / 2, "{busy:?} of {:?} for nothing", began.elapsed());
         drop(crowd);
-        eventually("new clients are served", PATIENCE, || {
-            let mut client = Client::with_patience(node.http(), Duration::from_secs(1));
+        eventually("new clients are served", TIMEOUT, || {
+            let mut client = Client::with_timeout(node.http(), Duration::from_secs(1));
             client.try_send("GET", "/healthz", &[], b"").map(drop)
         });
         let log = node.log();
         assert!(log.lines().filter(|line| line.contains(complaint)).count() < 20, "{log}");
     }
-    // A peer that comes anew is let in, too.
+    // A new peer can connect, too.
     let newcomer = Setup::new().seed(node.grpc()).start_ready();
     ring::wait_joined([&first, &node, &newcomer]);
     assert!(!node.has_ended());
@@ -195,12 +193,12 @@ fn cpu_time(node: &Node) -> Duration {
     let behind_the_name = stat.rsplit(')').next().unwrap();
     let ticks =
         |at: usize| behind_the_name.split_whitespace().nth(at).unwrap().parse::<u64>().unwrap();
-    // In user mode and in the kernel's, in hundredths of a second.
+    // User time plus kernel time, in hundredths of a second.
     Duration::from_millis(10 * (ticks(11) + ticks(12)))
 }
 
 #[test]
-fn connections_of_peers_above_the_limit_are_closed_at_once_and_the_others_are_served() {
+fn peer_connections_over_limit_are_closed_and_existing_ones_work() {
     let first = Setup::new().args(["--max-peer-connections", "8"]).start_ready();
     let second = Setup::new().seed(first.grpc()).start_ready();
     ring::wait_joined([&first, &second]);
@@ -215,7 +213,7 @@ fn connections_of_peers_above_the_limit_are_closed_at_once_and_the_others_are_se
     first.client().add_to("k", "v", 2).succeeded();
 }
 
-/// Whether the node has hung up, after it had the time to; it may have said its settings before.
+/// Whether the node closes the connection, waiting up to 50 ms per read. Skips any HTTP/2 settings it sends.
 fn hung_up(stream: &mut TcpStream) -> bool {
     stream.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
     loop {

@@ -6,7 +6,7 @@
 //! restarted while the writing goes on. In the end every node holds the input, key by key.
 //!
 //! The packages are looked for below `LALLY_DATASET_ROOT`, below `target/dataset` (where
-//! `make dataset-files` unpacks them if they cannot be installed) and below `/`.
+//! `tests/dataset` unpacks them) and below `/`.
 //! Translations of the five shorter lists are taken; `LALLY_DATASET=all` takes every message of every list.
 
 use std::collections::BTreeMap;
@@ -21,22 +21,20 @@ use serde_json::json;
 use super::client::{Client, JSON};
 use super::node::Node;
 use super::ring;
-use super::turn::Turn;
 
 const UNICODE: &str = "usr/share/unicode/UnicodeData.txt";
 const LOCALES: &str = "usr/share/locale";
 const SHORTER_LISTS: [&str; 5] = ["iso_3166-1", "iso_3166-3", "iso_15924", "iso_4217", "iso_639-5"];
 const CONNECTIONS_PER_NODE: usize = 2;
-/// Requests sent before the first answer is read, when comparing.
+/// How many requests are pipelined when comparing.
 const AHEAD: usize = 64;
 
 type Entries = BTreeMap<String, String>;
 
 #[test]
-#[ignore = "needs unicode-data and iso-codes; run by make dataset"]
-fn unicode_data_and_iso_codes_are_on_every_node_after_one_was_killed_in_the_middle() {
-    let entries = input().expect("the data set is missing: run `make dataset-files`");
-    let _alone = Turn::alone();
+#[ignore = "needs unicode-data and iso-codes; run by make verify PARTS=dataset"]
+fn real_dataset_reaches_every_node_despite_kill_during_load() {
+    let entries = input().expect("the data set is missing: run `tests/dataset`");
     let foreign = entries.values().filter(|value| !value.is_ascii()).count();
     eprintln!("{} entries, {foreign} of them not ASCII", entries.len());
     assert!(entries.len() > 34_000 && foreign > 10_000, "too few: a wrong file?");
@@ -51,7 +49,7 @@ fn unicode_data_and_iso_codes_are_on_every_node_after_one_was_killed_in_the_midd
     }
 }
 
-/// Writes everything, through all nodes; one is away for a part of it.
+/// Writes all entries through all nodes. One node is killed and restarted along the way.
 fn load(entries: &Entries, nodes: &mut [Node]) {
     let progress = Progress::new("writing", entries.len());
     let addresses: Vec<_> = nodes.iter().map(Node::http).collect();
@@ -91,9 +89,9 @@ fn load(entries: &Entries, nodes: &mut [Node]) {
     });
 }
 
-/// Reads everything from this node's own copy.
+/// Checks that the node's local copy holds exactly `entries`.
 fn compare(entries: &Entries, node: &Node, what: &str) {
-    assert_eq!(node.holdings().1, entries.len() as u64, "{what}: the number of keys");
+    assert_eq!(node.holdings().keys, entries.len() as u64, "{what}: the number of keys");
     let progress = Progress::new(what, entries.len());
     let mut client = node.client();
     let entries: Vec<_> = entries.iter().collect();
@@ -169,7 +167,7 @@ fn messages(file: &[u8]) -> Vec<(String, String)> {
     (0..count).map(|i| (text(originals, i), text(translated, i))).collect()
 }
 
-/// Says on stderr how far it has come, at every tenth.
+/// Prints progress to stderr at every 10%.
 struct Progress {
     what: String,
     total: usize,
@@ -204,7 +202,7 @@ impl Progress {
 }
 
 #[test]
-fn a_catalogue_is_read() {
+fn gettext_catalogue_is_parsed() {
     let mut file = Vec::new();
     let strings = b"Chad\0Tchad \xc3\xa9\0";
     for number in [0x9504_12de_u32, 0, 1, 20, 28, 4, 36, 8, 41] {

@@ -1,16 +1,15 @@
 //! The Debian package: built, installed, its service run as its user, removed and purged.
 //!
-//! It is installed on this machine, by root, and so only where somebody wants that: with
-//! `LALLY_TEST_PACKAGE` set, where no package of this name is installed, and where no systemd runs that
-//! would start the service by itself. The service's command comes from the installed unit, the user too;
-//! instead of systemd this test starts it and listens to what it says. Only the ports are others.
+//! The test installs the package on this machine as root. It therefore runs only if `LALLY_TEST_PACKAGE` is
+//! set, no package of this name is installed, and systemd is not running, which would start the service.
+//! The test takes the command and user from the installed unit, starts the service in place of systemd, and
+//! listens to its notifications. Only the ports differ.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
-use std::sync::Arc;
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -18,10 +17,9 @@ use tempfile::TempDir;
 use super::client::Client;
 use super::node::{addr_in, signal};
 use super::service_manager::Listener;
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is, look_until};
+use super::wait::{TIMEOUT, eventually, is, look_until};
 
-/// By which a package is known that a test has left behind.
+/// The maintainer name that identifies a package left behind by a test.
 const BUILDER: &str = "Lally tests";
 
 const DATA: &str = "/var/lib/lally";
@@ -45,10 +43,10 @@ fn is_there(path: &str) -> bool {
     Path::new(path).exists()
 }
 
-/// Runs `dpkg`, once nobody else does.
+/// Runs `dpkg`, retrying while another process holds its lock.
 #[track_caller]
 fn dpkg(args: &[&str]) {
-    let ran = look_until(PATIENCE * 4, || {
+    let ran = look_until(TIMEOUT * 4, || {
         let output = run("dpkg", args);
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         if said.contains("locked by another process") { Err(said) } else { Ok(output) }
@@ -57,16 +55,16 @@ fn dpkg(args: &[&str]) {
     assert!(output.status.success(), "dpkg {args:?}: {output:?}");
 }
 
-/// Who built the package that is installed, or was and has left its configuration.
+/// The maintainer of the `lally` package, if it is installed or has left its configuration behind.
 fn builder() -> Option<String> {
     let shown = run("dpkg-query", &["--show", "--showformat=${Maintainer}", "lally"]);
     shown.status.success().then(|| String::from_utf8_lossy(&shown.stdout).into_owned())
 }
 
-/// Why the package is not to be installed here.
+/// The reason why the package cannot be installed on this machine, if any.
 fn objection() -> Option<&'static str> {
     if std::env::var_os("LALLY_TEST_PACKAGE").is_none() {
-        return Some("it would be installed on this machine: `make debian` says that it may");
+        return Some("it installs a package on this machine: run `make verify PARTS=debian`");
     }
     let is_root = fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
     if !is_root || !["/usr/bin/dpkg", "/usr/bin/dpkg-shlibdeps"].into_iter().all(is_there) {
@@ -78,9 +76,8 @@ fn objection() -> Option<&'static str> {
 /// The package, installed; purged when dropped.
 struct Installed {
     package: String,
-    /// Whether this test has brought the user, and takes it away again.
+    /// Whether this test created the `lally` user, and so must delete it.
     brought_user: bool,
-    _turn: Arc<Turn>,
     _dir: TempDir,
 }
 
@@ -89,7 +86,6 @@ impl Installed {
         if let Some(why) = objection() {
             panic!("cannot install the package: {why}");
         }
-        let turn = Turn::of_this_thread();
         if builder().is_some_and(|builder| builder.starts_with(BUILDER)) {
             dpkg(&["--purge", "lally"]);
         }
@@ -107,7 +103,7 @@ impl Installed {
         assert!(built.status.success(), "{built:?}");
         let package = String::from_utf8(built.stdout).unwrap().trim_end().to_owned();
         let brought_user = !run("getent", &["passwd", "lally"]).status.success();
-        let installed = Self { package, brought_user, _turn: turn, _dir: dir };
+        let installed = Self { package, brought_user, _dir: dir };
         installed.install();
         installed
     }
@@ -126,7 +122,7 @@ impl Drop for Installed {
     }
 }
 
-/// The value of a line of the installed unit.
+/// The value of the setting `name` in the installed systemd unit.
 fn unit(name: &str) -> String {
     let unit = fs::read_to_string(UNIT).unwrap();
     let mut values = unit.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('='));
@@ -146,7 +142,7 @@ impl Service {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("stderr");
-        // The service's user does not get into the directory of the test, but needs no path either.
+        // The service's user cannot enter the test directory, so use an abstract socket name.
         let name = format!("lally{}", dir.path().display());
         let listener = Listener::at_name(&name);
         let (user, group) = (unit("User"), unit("Group"));
@@ -168,11 +164,11 @@ impl Service {
         Self { process, listener, log, http, _dir: dir }
     }
 
-    /// SIGTERM, as a stop begins.
+    /// Sends SIGTERM and waits for a clean exit.
     fn stop(mut self) {
         signal(&self.process, "TERM");
         self.listener.wait_for("STOPPING=1");
-        let code = eventually("the service ends", PATIENCE, || {
+        let code = eventually("the service ends", TIMEOUT, || {
             self.process.try_wait().unwrap().map(|status| status.code()).ok_or("it runs")
         });
         assert_eq!(code, Some(0), "{}", fs::read_to_string(&self.log).unwrap());
@@ -188,8 +184,8 @@ impl Drop for Service {
 }
 
 #[test]
-#[ignore = "installs the package on this machine; run by make debian"]
-fn the_debian_package_installs_a_service_that_keeps_its_data_until_it_is_purged() {
+#[ignore = "installs the package on this machine; run by make verify PARTS=debian"]
+fn debian_package_installs_service_and_keeps_data_until_purged() {
     let package = Installed::build_and_install();
     let user = succeeds("getent", &["passwd", "lally"]);
     assert!(user.trim_end().ends_with("/nologin"), "{user}");
@@ -224,7 +220,7 @@ fn the_debian_package_installs_a_service_that_keeps_its_data_until_it_is_purged(
         assert!(!is_there(path), "{path} is left");
     }
     assert!(fs::symlink_metadata(ENABLED).is_err(), "{ENABLED} is left");
-    eventually("nothing is known of it", PATIENCE, || {
+    eventually("nothing is known of it", TIMEOUT, || {
         is(builder().is_none(), "dpkg still knows it")
     });
 }

@@ -1,10 +1,9 @@
-//! Every fenced block of every document is run, or stands in a list with the reason why not.
+//! Runs every fenced code block in the documentation, except those listed here with a reason.
 //!
-//! A command block is run by `bash -e` as it stands, against nodes of the test's own: only hosts, paths
-//! and identities that a reader replaces too are others. A block that is new is run without being
-//! registered anywhere. What needs more than a test has is in [`ELSEWHERE`] (another test does it) or in
-//! [`PARTLY`], whose blocks are checked as far as they can be. The blocks of the README build on each other, so
-//! `readme.rs` runs them. `tests/redis/migration` runs those of `docs/migrating.md`.
+//! Shell blocks run with `bash -e` against the test's own nodes. Only the hosts, paths and ids that a reader
+//! would also replace are changed. New blocks run without being registered. Blocks that need more are listed
+//! in [`ELSEWHERE`] (another test runs them) or in [`PARTLY`] (checked as far as possible). The blocks of the
+//! README build on each other, so `readme.rs` runs them. `tests/redis/migration` runs `docs/migrating.md`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,32 +13,28 @@ use std::process::Command;
 use serde_json::Value as Json;
 use serde_yaml::Value as Yaml;
 
-use super::campaigns;
 use super::node::{BINARY, Node, Setup, free_port, with_free_ports};
 use super::ring;
 
-/// Runs what needs Docker or systemd: `make containers`.
+/// Runs what needs Docker or systemd: `make verify PARTS=containers`.
 const CONTAINERS: &str = "tests/containers/run";
 
-/// Runs the configurations of proxies.
-const PLANNED_STOPS: &str = "a_rolling_restart_fails_no_request_and_loses_no_write";
+/// The test that runs the documented proxy configurations.
+const PLANNED_STOPS: &str = "rolling_restart_fails_no_request_and_loses_no_write";
 
 /// Blocks that another test runs: the document, how the block begins, the name of the test or its file.
-const ELSEWHERE: [(&str, &str, &str); 15] = [
+const ELSEWHERE: [(&str, &str, &str); 12] = [
     (
         "docs/backup.md",
         "lally --data-dir /var/lib/lally --replay-log",
-        "the_backups_of_the_documents_are_made_and_nodes_start_on_them",
+        "documented_backup_and_restore_commands_work",
     ),
     (
         "docs/backup.md",
         "lally --data-dir /var/lib/lally-2",
-        "the_backups_of_the_documents_are_made_and_nodes_start_on_them",
+        "documented_backup_and_restore_commands_work",
     ),
-    ("docs/security.md", "# An authority", "the_three_closed_nodes_of_the_documents_are_a_cluster"),
-    ("docs/testing.md", campaigns::SYSCALLS, "the_campaigns_of_the_documents_run"),
-    ("docs/testing.md", campaigns::FAULTS, "the_campaigns_of_the_documents_run"),
-    ("docs/testing.md", campaigns::SIMULATION, "the_campaigns_of_the_documents_run"),
+    ("docs/security.md", "# An authority", "documented_secure_cluster_setup_works"),
     ("docs/hooks.md", "cargo run --example", "a_custom_hook_counts_and_refuses"),
     ("docs/installation.md", "cargo build", CONTAINERS),
     ("docs/installation.md", "make package", CONTAINERS),
@@ -51,18 +46,20 @@ const ELSEWHERE: [(&str, &str, &str); 15] = [
     (
         "docs/metrics.md",
         "scrape_configs:",
-        "prometheus_reads_the_nodes_and_knows_the_rules_and_the_dashboard",
+        "prometheus_scrapes_nodes_and_evaluates_rules_and_dashboard",
     ),
 ];
 
 /// Blocks that do not run in a test: the document, how the block begins, the reason.
-const PARTLY: [(&str, &str, &str); 8] = [
+const PARTLY: [(&str, &str, &str); 10] = [
     ("docs/installation.md", "tar", "needs a release"),
     ("docs/installation.md", "apt install", "needs a release"),
     ("docs/installation.md", "docker load", "needs a release"),
     ("docs/installation.md", "brew", "needs a release"),
     ("docs/installation.md", "cargo install", "needs a release"),
     ("README.md", "cargo test", "it is this one"),
+    ("docs/testing.md", "make verify", "it runs this test"),
+    ("docs/testing.md", "cargo test", "the tests that it names run by themselves"),
     ("docs/installation.md", "kubectl", "needs a Kubernetes cluster"),
     ("docs/installation.md", "helm", "needs a Kubernetes cluster"),
 ];
@@ -91,7 +88,7 @@ pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The files below a directory with this ending.
+/// The files in `dir` with the extension `ending`, sorted. Includes subdirectories if `deep` is set.
 pub fn files(dir: &Path, ending: &str, deep: bool) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -141,13 +138,13 @@ fn blocks() -> Vec<Block> {
     documents.iter().flat_map(of_document).collect()
 }
 
-/// The text of one block.
+/// The text of the code block in `document` that starts with `begins`.
 pub(super) fn block(document: &str, begins: &str) -> String {
     let found = blocks().into_iter().find(|block| block.is(&(document, begins, "")));
     found.unwrap_or_else(|| panic!("no block of {document} begins with {begins:?}")).text
 }
 
-/// The sources of the other tests, one after the other.
+/// The concatenated source code of the other integration tests.
 fn sources() -> String {
     let files = files(&root().join("tests/it"), "rs", true);
     let others = files.iter().filter(|path| !path.ends_with(file!()));
@@ -156,7 +153,7 @@ fn sources() -> String {
 
 /// Runs a script in a directory with `lally` at hand, and with a `curl` that waits for a node that is
 /// starting, as a reader does.
-pub(super) fn run(script: &str, dir: &Path, env: &[(&str, String)]) -> Result<(), String> {
+fn run(script: &str, dir: &Path, env: &[(&str, String)]) -> Result<(), String> {
     let curl = "silent\nshow-error\nfail\nretry = 60\nretry-delay = 1\nretry-connrefused\n";
     fs::write(dir.join(".curlrc"), curl).unwrap();
     // Load for a second is enough to know that it is measured.
@@ -194,13 +191,13 @@ fn run_alone(block: &str) -> Result<(), String> {
     std::os::unix::fs::symlink(BINARY, dir.path().join("target/release/lally")).unwrap();
     let named = ["3001", "3002", "3003", "50071", "50072", "50073"];
     let script = with_free_ports(block, &named);
-    // For a node that is told no ports.
+    // For nodes that are started without port flags.
     let any = ["LALLY_HTTP_PORT", "LALLY_GRPC_PORT", "LALLY_REDIS_PORT"]
         .map(|port| (port, "0".to_owned()));
     run(&script.replace("/tmp/", &format!("{}/", dir.path().display())), dir.path(), &any)
 }
 
-/// Runs a block for members of a cluster; one of which nothing is heard any more is the last of them.
+/// Runs a block against a three-node cluster. If the block forgets a node, the last node is killed first.
 fn run_in_cluster(block: &str) -> Result<(), String> {
     let mut nodes = ring::start(3, &[]);
     let mut script = block.to_owned();
@@ -217,7 +214,7 @@ fn run_in_cluster(block: &str) -> Result<(), String> {
     run(&script, dir.path(), &[("NODE", nodes[0].http().to_string())])
 }
 
-/// Runs a block on the machine of one node, that runs or, for its log, has run.
+/// Runs a block in the directory of a single node. The node is stopped first if the block uses `lally log`.
 fn run_beside_a_node(block: &str) -> Result<(), String> {
     let redis_port = free_port();
     let yaml = format!("http_port: {}\nredis_port: {redis_port}\ngrpc_port: 0\n", free_port());
@@ -282,7 +279,7 @@ fn there_is(found: bool, what: &str) -> Result<(), String> {
     if found { Ok(()) } else { Err(format!("there is no {what}")) }
 }
 
-/// Whether there is what a command line names, of this project.
+/// Checks that the make targets, tests, paths, variables and commands that a block names exist.
 fn check_names(block: &str) -> Result<(), String> {
     let help = [["--help"].as_slice(), &["status", "--help"]]
         .map(|words| Setup::new().run_command(words).stdout)
@@ -334,7 +331,7 @@ fn check_names(block: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// A value of the chart, and of its `config` a setting.
+/// Checks that a Helm `--set` argument names a chart value, or a Lally setting if it starts with `config.`.
 fn check_value(setting: &str, help: &str) -> Result<(), String> {
     let (name, _) = setting.split_once('=').ok_or("a value without one")?;
     let file = root().join("packaging/helm/lally/values.yaml");
@@ -347,8 +344,8 @@ fn check_value(setting: &str, help: &str) -> Result<(), String> {
 }
 
 #[test]
-#[ignore = "needs other programs, and takes long; run by make test-long"]
-fn every_block_of_the_documents_does_what_it_is_there_for() {
+#[ignore = "needs other programs, and takes long; run by make verify PARTS=long"]
+fn every_documented_code_block_works() {
     let (mut wrong, mut ran) = (Vec::new(), 0);
     for block in blocks() {
         let listed = ["README.md", "docs/migrating.md"].contains(&block.document.as_str())
@@ -372,7 +369,7 @@ fn every_block_of_the_documents_does_what_it_is_there_for() {
 }
 
 #[test]
-fn every_block_that_is_not_run_here_is_there_and_has_its_test() {
+fn exempted_code_blocks_exist_and_name_existing_tests() {
     let (blocks, sources) = (blocks(), sources());
     for entry in ELSEWHERE.iter().chain(&PARTLY) {
         let meant = blocks.iter().filter(|block| block.is(entry)).count();
@@ -388,27 +385,4 @@ fn every_block_that_is_not_run_here_is_there_and_has_its_test() {
     }
     let distinct: BTreeSet<_> = blocks.iter().map(Block::name).collect();
     assert!(distinct.len() >= 60, "{distinct:?}");
-}
-
-#[test]
-fn blocks_that_are_wrong_are_noticed() {
-    for block in [
-        "make no-such-target",
-        "make sim SEED=1",
-        "cargo test --test it no_such_tests",
-        "helm install lally packaging/helm/none",
-        "helm install lally packaging/helm/lally --set config.fsnyc=always",
-        "helm install lally packaging/helm/lally --set image.name=x",
-        "docker exec lally lally statsu",
-        "docker run --env LALLY_INSECRUE=true lally",
-    ] {
-        assert!(check_names(block).is_err(), "{block}");
-    }
-    assert!(run_beside_a_node("lally get no-such-key\n").is_err());
-    assert!(run_beside_a_node("curl localhost:3000/get --json '{\"key\":1}'\n").is_err());
-    assert!(check_settings("http_prot: 1\n").is_err());
-    assert!(check_json("{\"a\":1}\n{").is_err());
-    let blocks = blocks_of("a.md", "- x\n  ```sh\n  one\n  ```\n```\ntwo\n```\n");
-    let found: Vec<_> = blocks.iter().map(|b| (b.language.as_str(), b.text.as_str())).collect();
-    assert_eq!(found, [("sh", "one\n"), ("", "two\n")]);
 }

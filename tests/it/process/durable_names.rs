@@ -1,22 +1,21 @@
-//! Whether a file that gets its name by a rename keeps it through a power cut: its data must be synced
-//! to the device before the rename, and the directory after it, before anything else is done. Which
-//! system calls a node makes is seen with `strace`.
+//! Checks with `strace` that renamed files survive a power cut. The data must be synced before the rename,
+//! and the directory right after it, before anything else is done.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::node::Setup;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// The calls of one thread, one per line, as strace writes them.
+/// Reads the strace output in `at`: one string per thread, one system call per line.
 fn threads(at: &Path) -> Vec<String> {
     let files = fs::read_dir(at).unwrap().map(|file| file.unwrap().path());
     files.map(|file| fs::read_to_string(file).unwrap()).collect()
 }
 
-/// Starts a node whose calls are written to files in a directory of this name, gives it something to
-/// do and stops it: what each of its threads did.
+/// Runs a node under strace, writes a key and stops the node. Returns the system calls of each thread.
+/// The traces are written to a directory called `name`.
 fn trace(setup: &Setup, name: &str) -> Vec<String> {
     let at = setup.dir().join(name);
     fs::create_dir(&at).unwrap();
@@ -27,7 +26,7 @@ fn trace(setup: &Setup, name: &str) -> Vec<String> {
     let mut node = setup.clone().under(wrapper).start_ready();
     node.client().add("k", name).succeeded();
     assert_eq!(node.terminate(), Some(0));
-    eventually("the trace is complete", PATIENCE, || {
+    eventually("the trace is complete", TIMEOUT, || {
         is(
             threads(&at).iter().all(|calls| calls.contains("+++ exited with")),
             "a thread has not ended",
@@ -36,12 +35,12 @@ fn trace(setup: &Setup, name: &str) -> Vec<String> {
     threads(&at)
 }
 
-/// The path in quotes of this number in a call.
+/// The quoted path at index `number` in an strace line.
 fn quoted(call: &str, number: usize) -> PathBuf {
     call.split('"').nth(2 * number + 1).unwrap_or_default().into()
 }
 
-/// The path behind the descriptor that a call is about.
+/// The path of the file descriptor in an strace line.
 fn descriptor(call: &str) -> PathBuf {
     call.split(['<', '>']).nth(1).unwrap_or_default().into()
 }
@@ -50,9 +49,9 @@ fn is_sync(call: &str) -> bool {
     call.starts_with("fsync(") || call.starts_with("fdatasync(")
 }
 
-/// Checks the calls that concern files below `data`; counts the names that were made durable.
+/// Checks the sync order for files below `data`, and returns how many names were made durable.
 fn names_made_durable(threads: &[String], data: &Path) -> usize {
-    // A draft of a directory is filled by one thread and named by another.
+    // One thread fills a draft directory, and another renames it.
     let calls = threads.iter().flat_map(|calls| calls.lines());
     let synced = calls.filter(|call| is_sync(call)).map(descriptor);
     let drafts = synced.filter(|path| path.extension().is_some_and(|ending| ending == "draft"));
@@ -60,7 +59,7 @@ fn names_made_durable(threads: &[String], data: &Path) -> usize {
     threads.iter().map(|calls| names_made_durable_by(calls, data, &filled)).sum()
 }
 
-/// The same for one thread; `filled` are directories that some thread synced before they were named.
+/// Checks and counts the durable names of one thread. `filled` are directories synced before their rename.
 fn names_made_durable_by(calls: &str, data: &Path, filled: &BTreeSet<PathBuf>) -> usize {
     let mut synced = BTreeSet::new();
     let mut unsynced: Option<PathBuf> = None;
@@ -76,14 +75,14 @@ fn names_made_durable_by(calls: &str, data: &Path, filled: &BTreeSet<PathBuf>) -
         } else if call.starts_with("rename") || call.starts_with("mkdir") {
             let is_rename = call.starts_with("rename");
             let made = quoted(call, usize::from(is_rename));
-            // A draft is nothing before it has its name.
+            // A draft does not matter until it is renamed.
             let is_draft = made.extension().is_some_and(|ending| ending == "draft");
             if !made.starts_with(data) || made == data || is_draft {
                 continue;
             }
             assert_eq!(unsynced, None, "not synced before the next one: {call}");
             let source = quoted(call, 0);
-            // What is moved aside was synced in an earlier life, or is what it was.
+            // Files that are moved aside were synced by an earlier process, or are unchanged.
             if is_rename && source.extension().is_some_and(|ending| ending == "new") {
                 let is_synced = synced.contains(&source) || filled.contains(&source);
                 assert!(is_synced, "renamed before it was synced: {call}");
@@ -97,7 +96,7 @@ fn names_made_durable_by(calls: &str, data: &Path, filled: &BTreeSet<PathBuf>) -
 
 #[test]
 #[ignore = "needs strace; run by make test-system"]
-fn every_name_in_the_data_directory_is_durable_before_anything_is_built_on_it() {
+fn renames_in_data_directory_are_synced_before_next_step() {
     let setup = Setup::new();
     // Absolute, so that names are written as descriptors are shown.
     let data = setup.dir().canonicalize().unwrap().join("data");
@@ -119,7 +118,7 @@ fn every_name_in_the_data_directory_is_durable_before_anything_is_built_on_it() 
 }
 
 #[test]
-fn the_check_notices_what_is_missing() {
+fn trace_check_detects_missing_fsync() {
     let data = Path::new("/d");
     let good = "openat(AT_FDCWD</w>, \"/d/a.new\", O_WRONLY) = 3</d/a.new>\n\
                 fsync(3</d/a.new>) = 0\n\

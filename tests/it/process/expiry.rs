@@ -1,4 +1,4 @@
-//! Keys that expire: for every reader at once, after restarts and repairs, and without a message between nodes.
+//! Keys expire for all readers at once, stay expired after restarts and repairs, and need no peer messages.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::mutation::metric;
-use super::node::{Node, Setup};
+use super::node::{Holdings, Node, Setup};
 use super::ring::{self, wait_equal, wait_value};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
 fn add(node: &Node, key: &str, value: &str, ttl_ms: u64) -> Value {
     let body = json!({ "key": key, "value": value, "ttl_ms": ttl_ms });
@@ -24,7 +24,7 @@ fn expire(node: &Node, key: &str, ttl_ms: impl Into<Value>, condition: Option<&s
 }
 
 #[test]
-fn a_key_expires_on_every_node_at_once_and_a_restart_does_not_bring_it_back() {
+fn key_expires_on_all_nodes_and_stays_expired_after_restart() {
     let mut nodes = ring::start(3, &[]);
     let all = json!({ "key": "k", "value": "v", "ttl_ms": 2_000, "quorum": "all" });
     let added = nodes[0].client().call("POST", "/add", &all).succeeded().json();
@@ -49,7 +49,7 @@ fn a_key_expires_on_every_node_at_once_and_a_restart_does_not_bring_it_back() {
 }
 
 #[test]
-fn the_newest_statement_about_a_key_says_when_it_expires() {
+fn latest_write_or_conditional_expire_sets_expiry() {
     let node = Setup::new().start_ready();
     let expires = |key: &str| node.client().get(key).json()["expires"].clone();
     add(&node, "k", "v", 60_000);
@@ -82,7 +82,7 @@ fn the_newest_statement_about_a_key_says_when_it_expires() {
 }
 
 #[test]
-fn expired_values_leave_the_memory_of_all_nodes_without_a_word_between_them() {
+fn expired_values_are_freed_on_all_nodes_without_replication() {
     let nodes = ring::start(2, &["--anti-entropy-interval", "500ms"]);
     let value = "v".repeat(10_000);
     for number in 0..200 {
@@ -96,7 +96,7 @@ fn expired_values_leave_the_memory_of_all_nodes_without_a_word_between_them() {
     let before: Vec<_> = nodes.iter().map(moved).collect();
     for node in &nodes {
         eventually("the values are gone", Duration::from_secs(40), || {
-            let (digest, keys, tombstones) = node.holdings();
+            let Holdings { digest, keys, tombstones } = node.holdings();
             is((keys, tombstones) == (0, 200), format!("{digest} {keys} {tombstones}"))
         });
         assert!(metric(node, "lally_memory_bytes") < 100_000);
@@ -107,7 +107,7 @@ fn expired_values_leave_the_memory_of_all_nodes_without_a_word_between_them() {
 }
 
 #[test]
-fn an_extension_that_a_node_missed_arrives_with_the_node() {
+fn restarted_node_receives_missed_expiry_extension() {
     let mut nodes = ring::start(2, &[]);
     add(&nodes[0], "k", "v", 3_000);
     wait_value(&nodes[1], "k", Some("v"));
@@ -116,7 +116,7 @@ fn an_extension_that_a_node_missed_arrives_with_the_node() {
     sleep(Duration::from_secs(3));
     nodes[1].restart();
     nodes[1].wait_ready();
-    eventually("the extension is there", PATIENCE, || {
+    eventually("the extension is there", TIMEOUT, || {
         let found = nodes[1].client().get("k").json();
         is(found["value"] == "v" && found["expires"].is_string(), found)
     });

@@ -1,4 +1,4 @@
-//! Members that die, hang, come back, or lose their disk.
+//! Nodes that crash, hang, restart, or lose their disk.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -7,14 +7,13 @@ use serde_json::{Value, json};
 
 use super::node::{Node, Setup};
 use super::ring::{self, wait_equal, wait_joined, wait_state, wait_value};
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// What an answer may take beyond its timeout.
+/// How long a response may take beyond the request's timeout.
 const GRACE: Duration = Duration::from_millis(250);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Requests with quorums of two through these nodes, each of which must succeed in time.
+/// Asserts that requests with a quorum of two succeed in time through each of these nodes.
 fn quorum_of_two_works<'a>(through: impl IntoIterator<Item = &'a Node>, rounds: usize) {
     for node in through {
         let mut client = node.client();
@@ -37,20 +36,19 @@ fn quorum_of_two_works<'a>(through: impl IntoIterator<Item = &'a Node>, rounds: 
 }
 
 #[test]
-fn with_one_of_three_killed_quorums_of_two_keep_succeeding() {
-    let _alone = Turn::alone();
+fn quorum_of_two_succeeds_with_one_of_three_nodes_killed() {
     let mut nodes = ring::start(3, &[]);
     quorum_of_two_works(&nodes, 3);
     nodes[1].kill9();
     let started = Instant::now();
     quorum_of_two_works([&nodes[0], &nodes[2]], 15);
-    // A dead peer costs nothing: these are 90 requests, most on the time of none.
+    // A dead peer adds no delay: these 90 requests must not wait for timeouts.
     assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
     wait_state(&nodes[0], &nodes[1], "down");
     let live = nodes[0].client().ask("GET", "/nodes").json()["nodes"].clone();
-    assert_eq!(live, json!([nodes[2].grpc().to_string()]), "a dead member is listed");
+    assert_eq!(live, json!([nodes[2].grpc().to_string()]), "a dead node is listed");
     quorum_of_two_works([&nodes[0], &nodes[2]], 5);
-    // It stays a member: all three are still required for "all".
+    // It stays a node: all three are still required for "all".
     let all = nodes[0].client().add_to("k", "v", "all");
     assert_eq!((all.verdict().as_str(), all.quorum()), ("partial", (3, 2)));
     nodes[1].restart();
@@ -60,8 +58,8 @@ fn with_one_of_three_killed_quorums_of_two_keep_succeeding() {
 }
 
 #[test]
-fn a_member_that_hangs_delays_no_request_beyond_its_timeout() {
-    let _alone = Turn::alone();
+#[ignore = "needs the machine for itself; run by make test-system"]
+fn hung_peer_delays_no_request_beyond_timeout() {
     let nodes = ring::start(3, &[]);
     nodes[2].signal("STOP");
     for timeout_ms in [100, 500, 1000] {
@@ -91,8 +89,8 @@ fn a_member_that_hangs_delays_no_request_beyond_its_timeout() {
 }
 
 #[test]
-fn with_the_only_peer_hanging_the_local_copy_still_answers_at_once() {
-    let _alone = Turn::alone();
+#[ignore = "needs the machine for itself; run by make test-system"]
+fn local_requests_stay_fast_while_only_peer_hangs() {
     let nodes = ring::start(2, &[]);
     nodes[1].signal("STOP");
     let mut client = nodes[0].client();
@@ -107,7 +105,7 @@ fn with_the_only_peer_hanging_the_local_copy_still_answers_at_once() {
 }
 
 #[test]
-fn a_write_that_a_member_missed_is_delivered_when_it_is_back() {
+fn missed_write_is_delivered_when_node_returns() {
     let mut nodes = ring::start(3, &[]);
     let mut client = nodes[0].client();
     for i in 0..50 {
@@ -119,11 +117,11 @@ fn a_write_that_a_member_missed_is_delivered_when_it_is_back() {
         client.add_to(&format!("missed{i}"), "v", 2).succeeded();
     }
     let missing = nodes[2].grpc().to_string();
-    eventually("the hints are counted", PATIENCE, || {
+    eventually("the hints are counted", TIMEOUT, || {
         let cluster = nodes[0].cluster();
-        let members = cluster["members"].as_array().unwrap();
+        let peers = cluster["members"].as_array().unwrap();
         let hints = |m: &Value| m["grpc_addr"] == missing.as_str() && m["hints"].as_u64() > Some(0);
-        is(members.iter().any(hints), &cluster)
+        is(peers.iter().any(hints), &cluster)
     });
     nodes[2].restart();
     for i in 0..50 {
@@ -134,7 +132,7 @@ fn a_write_that_a_member_missed_is_delivered_when_it_is_back() {
 }
 
 #[test]
-fn a_removal_while_a_member_is_down_stays_after_it_and_then_all_restart() {
+fn delete_missed_by_down_node_survives_full_cluster_restart() {
     let mut nodes = ring::start(3, &[]);
     nodes[2].client().add_to("gone", "v", "all").succeeded();
     nodes[2].client().add_to("stays", "v", "all").succeeded();
@@ -166,7 +164,7 @@ fn a_removal_while_a_member_is_down_stays_after_it_and_then_all_restart() {
 }
 
 #[test]
-fn a_member_that_lost_its_data_directory_gets_everything_again() {
+fn node_that_lost_data_directory_resyncs_all_data() {
     let mut nodes = ring::start(3, &[]);
     for i in 0..200 {
         nodes[i % 3].client().add_to(&format!("k{i}"), "v", "all").succeeded();
@@ -185,12 +183,12 @@ fn a_member_that_lost_its_data_directory_gets_everything_again() {
 }
 
 #[test]
-fn a_founder_that_lost_its_data_directory_joins_and_is_watched_like_any_member() {
+fn founder_that_lost_data_directory_rejoins_and_is_monitored() {
     let mut nodes = ring::start(3, &["--read-quorum", "2", "--write-quorum", "2"]);
     for i in 0..50 {
         nodes[0].client().add_to(&format!("k{i}"), "v", "all").succeeded();
     }
-    // Of a later start than the one that will stand in its place.
+    // Give the founder a higher generation than its replacement will have.
     for _ in 0..3 {
         nodes[0].kill9();
         nodes[0].restart();
@@ -200,13 +198,13 @@ fn a_founder_that_lost_its_data_directory_joins_and_is_watched_like_any_member()
     fs::remove_dir_all(nodes[0].setup().data_dir()).unwrap();
     // Without a seed, as the first time: it founds a cluster of its own, until the others find it.
     nodes[0].restart();
-    eventually("it has joined", PATIENCE, || {
+    eventually("it has joined", TIMEOUT, || {
         let held = nodes[0].holdings();
-        is(held.1 == 50, format!("{held:?}"))
+        is(held.keys == 50, format!("{held:?}"))
     });
     wait_joined(&nodes);
     wait_equal(&nodes);
-    eventually("its old self has left", PATIENCE, || {
+    eventually("its old self has left", TIMEOUT, || {
         let all = nodes[1].client().add_to("k", "v", "all");
         is(all.quorum() == (3, 3), &all.body)
     });
@@ -218,14 +216,14 @@ fn a_founder_that_lost_its_data_directory_joins_and_is_watched_like_any_member()
 }
 
 #[test]
-fn a_member_that_lost_only_its_log_counts_for_nothing_before_it_has_the_data() {
+fn node_that_lost_its_log_is_not_ready_until_resynced() {
     let mut nodes = ring::start(2, &[]);
     nodes[0].client().add_to("k", "v", 2).succeeded();
     nodes[1].kill9();
     nodes[0].kill9();
     fs::remove_dir_all(nodes[1].setup().data_dir().join("log")).unwrap();
     nodes[1].restart();
-    // Nobody has the data: it must not answer "not found" as a replica that would know.
+    // No running node has the data, so this one must not reply "not found".
     nodes[1].client().get("k").failed(503, "not_ready");
     nodes[0].restart();
     wait_joined(&nodes);
@@ -233,7 +231,7 @@ fn a_member_that_lost_only_its_log_counts_for_nothing_before_it_has_the_data() {
 }
 
 #[test]
-fn a_member_that_starts_fresh_gets_everything_from_the_others() {
+fn node_started_with_fresh_resyncs_from_peers() {
     let mut nodes = ring::start(2, &[]);
     nodes[0].client().add_to("k", "v", 2).succeeded();
     assert_eq!(nodes[1].terminate(), Some(0));
@@ -244,7 +242,7 @@ fn a_member_that_starts_fresh_gets_everything_from_the_others() {
 }
 
 #[test]
-fn members_that_die_one_after_the_other_lose_nothing() {
+fn rolling_crashes_lose_no_data() {
     let mut nodes = ring::start(3, &["--read-quorum", "2", "--write-quorum", "2"]);
     for round in 0..3 {
         nodes[round].kill9();
@@ -269,7 +267,7 @@ fn members_that_die_one_after_the_other_lose_nothing() {
 }
 
 #[test]
-fn an_old_copy_does_not_win_over_a_newer_one_in_a_read() {
+fn quorum_read_prefers_newer_value_over_stale_replica() {
     let mut nodes = ring::start(2, &[]);
     nodes[0].client().add_to("k", "old", 2).succeeded();
     nodes[1].kill9();
@@ -285,8 +283,7 @@ fn an_old_copy_does_not_win_over_a_newer_one_in_a_read() {
 }
 
 #[test]
-fn a_hanging_peer_does_not_keep_a_node_from_stopping() {
-    let _alone = Turn::alone();
+fn hung_peer_does_not_block_shutdown() {
     let mut nodes = ring::start(2, &[]);
     nodes[1].signal("STOP");
     let _ = nodes[0].client().add_to("k", "v", 2);
@@ -295,9 +292,9 @@ fn a_hanging_peer_does_not_keep_a_node_from_stopping() {
     assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
 }
 
-/// As when a machine was cloned, or a backup of a disk is started beside the original.
+/// This happens when a machine is cloned, or a disk backup is started beside the original.
 #[test]
-fn a_copy_of_a_member_beside_it_is_told_of_and_the_data_stays_right() {
+fn cloned_node_is_reported_and_does_not_corrupt_data() {
     let mut nodes = ring::start(2, &[]);
     nodes[0].client().add_to("k", "v", 2).succeeded();
     nodes[1].kill9();
@@ -308,12 +305,12 @@ fn a_copy_of_a_member_beside_it_is_told_of_and_the_data_stays_right() {
     assert!(copied.unwrap().success());
     nodes[1].restart();
     wait_joined(&nodes);
-    // Of the same start as the original: it is refused, and serves nobody.
+    // With the same generation as the original, the copy is rejected and serves no requests.
     let mut copy = copy.start();
     copy.wait_for_log(&["has the same node id", &nodes[1].grpc().to_string()]);
     copy.client().get("k").failed(503, "not_ready");
     copy.kill9();
-    // Of a later one: it is believed, until the original is found where it was.
+    // With a higher generation, the copy is accepted until the original is found at its old address.
     copy.restart();
     nodes[0].wait_for_log(&["two nodes have the same node id", "stop one of them"]);
     copy.kill9();

@@ -1,5 +1,5 @@
-//! Floods of HTTP/2 frames on the port of the peers: the node hangs up on them or takes them, goes on
-//! answering its peers and its clients, and takes no memory for them.
+//! Floods of HTTP/2 frames on the peer port. The node disconnects or absorbs them, keeps serving peers and
+//! clients, and its memory does not grow.
 
 use std::thread;
 
@@ -10,19 +10,18 @@ use super::frames::{
 use super::mutation::{open_files, resident_kib};
 use super::node::Node;
 use super::ring;
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// `ENHANCE_YOUR_CALM` (RFC 9113, 7): the answer to who asks for too much.
+/// `ENHANCE_YOUR_CALM` (RFC 9113, 7): the error code for a peer that generates excessive load.
 const CALM: Option<u32> = Some(11);
 
-/// What memory may fluctuate by, whatever came.
+/// How much resident memory may grow during a flood, in KiB.
 const FLAT_KIB: u64 = 48 * 1_024;
 
 /// Lines of the log that a flood may add.
 const FEW_LINES: usize = 100;
 
-/// A write that the other node has to acknowledge, and a read of it there.
+/// Asserts that a write through the first node and a read through the second succeed with a quorum of two.
 #[track_caller]
 fn serves(nodes: &[Node], key: &str) {
     nodes[0].client().add_to(key, "v", 2).succeeded();
@@ -30,7 +29,7 @@ fn serves(nodes: &[Node], key: &str) {
     assert_eq!(read.value().as_deref(), Some("v"));
 }
 
-/// Lets four connections at a time flood the first node, and checks that it is as before.
+/// Floods the first node from four connections. Checks that it keeps serving and leaks no files or memory.
 fn withstands(nodes: &[Node], name: &str, pour: impl Fn() -> Ended + Sync) -> Vec<Ended> {
     let (files, before, lines) =
         (open_files(&nodes[0]), resident_kib(&nodes[0]), nodes[0].log().lines().count());
@@ -42,7 +41,7 @@ fn withstands(nodes: &[Node], name: &str, pour: impl Fn() -> Ended + Sync) -> Ve
         pouring.into_iter().map(|thread| thread.join().unwrap()).collect()
     });
     serves(nodes, name);
-    eventually("every connection is given up", PATIENCE, || {
+    eventually("every connection is given up", TIMEOUT, || {
         let now = open_files(&nodes[0]);
         is(now <= files + 4, format!("{now} files, {files} before"))
     });
@@ -54,20 +53,20 @@ fn withstands(nodes: &[Node], name: &str, pour: impl Fn() -> Ended + Sync) -> Ve
     ended
 }
 
-/// Numbers of streams that a client opens.
+/// Yields the ids of the first `count` streams that a client opens.
 fn streams(count: u32) -> impl FnMut() -> Option<u32> {
     let mut numbers = (0..count).map(|i| 2 * i + 1);
     move || numbers.next()
 }
 
 #[test]
-fn floods_of_frames_on_the_peer_port_change_nothing() {
-    let _alone = Turn::alone();
+#[ignore = "needs the machine for itself; run by make test-system"]
+fn node_withstands_http2_frame_floods_on_peer_port() {
     let nodes = ring::start(2, &[]);
     let addr = nodes[0].grpc();
     let open_call = |method| frame(HEADERS, END_HEADERS, 1, &call(method));
 
-    // CVE-2023-44487: calls that are taken back at once.
+    // CVE-2023-44487: calls that are reset immediately.
     let ended = withstands(&nodes, "rapid resets", || {
         let mut next = streams(20_000);
         let head = call("Digest");
@@ -81,7 +80,7 @@ fn floods_of_frames_on_the_peer_port_change_nothing() {
         |ended: &Ended| matches!(ended, Ended::HungUp(why) if why.is_none() || *why == CALM);
     assert!(ended.iter().all(calmed), "{ended:?}");
 
-    // CVE-2024-27316: a head that never ends.
+    // CVE-2024-27316: a header block that never ends.
     let ended = withstands(&nodes, "CONTINUATION", || {
         let mut left = 20_000;
         let part = frame(CONTINUATION, 0, 1, &field("x", &"y".repeat(100)).repeat(10));
@@ -100,14 +99,14 @@ fn floods_of_frames_on_the_peer_port_change_nothing() {
     });
     assert!(ended.iter().all(|ended| *ended != Ended::Stalled), "{ended:?}");
 
-    // More calls at a time than are allowed, which never go on.
+    // More concurrent calls than allowed, none of which sends a body.
     withstands(&nodes, "open calls", || {
         let mut next = streams(20_000);
         let head = call("Data");
         flood(addr, &[], true, || Some(frame(HEADERS, END_HEADERS, next()?, &head)))
     });
 
-    // Data that is none.
+    // Empty data frames and messages.
     for (name, reads) in [("empty DATA", true), ("empty DATA, unread", false)] {
         withstands(&nodes, name, || {
             let mut left = 2_000;
@@ -125,7 +124,7 @@ fn floods_of_frames_on_the_peer_port_change_nothing() {
         })
     });
 
-    // What has to be answered, to somebody who does not take the answers.
+    // Frames that require a reply, from a sender that never reads.
     for (name, kind, payload) in [("PING", PING, &[7; 8][..]), ("SETTINGS", SETTINGS, &[])] {
         withstands(&nodes, name, || {
             let mut left = 2_000;
@@ -136,7 +135,7 @@ fn floods_of_frames_on_the_peer_port_change_nothing() {
         });
     }
 
-    // Calls as they should be, whose answers are not taken.
+    // Valid calls whose responses are never read.
     withstands(&nodes, "unread answers", || {
         let mut next = streams(20_000);
         let head = call("LevelDigests");

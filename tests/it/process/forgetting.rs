@@ -1,25 +1,22 @@
-//! Removed keys are forgotten by real processes, and a member that was away for too long brings none
-//! of them back.
+//! Tombstone garbage collection in real processes. A node that was away for too long resurrects no deleted key.
 //!
-//! What is removed is remembered for a minute at least, so this takes longer than other tests: it
-//! runs when it is asked for (`make forgetting`), and the same in paused time in
-//! `in_memory::forgetting`.
+//! Tombstones are kept for at least a minute, so this is slow and runs only with `make verify PARTS=forgetting`.
+//! `in_memory::forgetting` tests the same with paused time.
 
 use std::time::Duration;
 
 use super::node::{Node, contents};
 use super::ring::{self, wait_equal, wait_joined, wait_state};
-use super::turn::Turn;
 use super::wait::{eventually, is};
 
-/// The grace, the longest absence, and time for a proposal after both.
+/// Covers the tombstone grace period, the maximum absence, and a GC watermark proposal after both.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(150);
 
 pub(super) fn forgotten<'a>(nodes: impl IntoIterator<Item = &'a Node>) {
     let nodes: Vec<_> = nodes.into_iter().collect();
     eventually("the removal is forgotten", FORGOTTEN_WITHIN, || {
         let clusters: Vec<_> = nodes.iter().map(|node| node.cluster()).collect();
-        let all = clusters.iter().all(|c| c["tombstones"] == 0 && c["horizon"].is_string());
+        let all = clusters.iter().all(|c| c["tombstones"] == 0 && c["gc_watermark"].is_string());
         is(all, format!("{clusters:?}"))
     });
 }
@@ -33,9 +30,8 @@ pub(super) fn quarantined(node: &Node) {
 }
 
 #[test]
-#[ignore = "takes two minutes; run by make forgetting"]
-fn a_member_that_was_away_when_a_removal_was_forgotten_does_not_bring_the_key_back() {
-    let _alone = Turn::alone();
+#[ignore = "takes two minutes; run by make verify PARTS=forgetting"]
+fn node_absent_during_tombstone_gc_does_not_resurrect_key() {
     let mut nodes = ring::start(3, &["--tombstone-grace", "1m", "--max-absence", "1m"]);
     for key in ["removed", "kept"] {
         nodes[0].client().add_to(key, "v", "all").succeeded();
@@ -56,7 +52,7 @@ fn a_member_that_was_away_when_a_removal_was_forgotten_does_not_bring_the_key_ba
         }
     }
     quarantined(&nodes[2]);
-    // And then by all three.
+    // Garbage collection also works with all three nodes.
     nodes[2].client().remove("kept").succeeded();
     forgotten(&nodes);
     wait_equal(&nodes);

@@ -1,4 +1,4 @@
-//! HTTP/2 by hand: frames as no library would send them, for the port of the peers.
+//! Hand-built HTTP/2 frames for the peer port, including frames that no library would send.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -27,7 +27,7 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// What a client begins with.
+/// The client connection preface, followed by an empty SETTINGS frame.
 pub fn hello() -> Vec<u8> {
     [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &[])].concat()
 }
@@ -39,7 +39,7 @@ pub fn field(name: &str, value: &str) -> Vec<u8> {
     [&[0, name_length], name.as_bytes(), &[length], value.as_bytes()].concat()
 }
 
-/// The head of a call of a peer of the default cluster.
+/// The header block of a gRPC call to `method`, from a peer in the default cluster.
 pub fn call(method: &str) -> Vec<u8> {
     [
         (":method", "POST"),
@@ -68,14 +68,14 @@ pub fn message(bytes: &[u8]) -> Vec<u8> {
 pub enum Ended {
     /// The node hung up, perhaps with a reason.
     HungUp(Option<u32>),
-    /// The node took all of it.
+    /// The node accepted the whole flood.
     Taken,
-    /// The node took no more of it, until its sender gave up.
+    /// The node stopped reading, and the sender timed out.
     Stalled,
 }
 
-/// Sends the beginning, and then what `next` makes until it makes no more or the node hangs up. What the
-/// node says is read only if `reads`.
+/// Sends `begin`, then the output of `next` until it returns `None` or the node disconnects.
+/// Reads the node's responses only if `reads` is set.
 pub fn flood(
     addr: SocketAddr,
     begin: &[u8],
@@ -105,7 +105,7 @@ fn is_silence(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }
 
-/// What was left to read when the node hung up.
+/// Reads the remaining frames after the node has disconnected, to find its GOAWAY reason.
 fn hung_up(mut stream: TcpStream) -> Ended {
     let mut heard = Heard::default();
     let deadline = Instant::now() + Duration::from_secs(20);
@@ -113,12 +113,12 @@ fn hung_up(mut stream: TcpStream) -> Ended {
     Ended::HungUp(heard.reason())
 }
 
-/// What a node has said, frame by frame.
+/// The state of parsing the frames received from a node.
 #[derive(Debug, Default)]
 pub struct Heard {
     rest: Vec<u8>,
     goaway: Option<u32>,
-    /// Streams that have ended, in whatever way.
+    /// How many streams have ended or were reset.
     pub ended: usize,
 }
 
@@ -128,7 +128,7 @@ impl Heard {
         self.goaway
     }
 
-    /// Takes what is there already.
+    /// Reads and parses the available bytes without blocking.
     fn listen(&mut self, stream: &mut TcpStream) -> io::Result<()> {
         stream.set_nonblocking(true)?;
         let taken = loop {
@@ -142,7 +142,7 @@ impl Heard {
         taken
     }
 
-    /// Waits for some bytes, and takes them.
+    /// Waits for more bytes and parses the complete frames.
     pub fn take(&mut self, stream: &mut impl Read) -> io::Result<()> {
         let mut bytes = [0; 16_384];
         let count = stream.read(&mut bytes)?;
@@ -173,7 +173,7 @@ impl Heard {
 }
 
 #[test]
-fn frames_are_read_as_they_were_written() {
+fn frames_round_trip() {
     let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let mut near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (mut far, _) = listener.accept().unwrap();

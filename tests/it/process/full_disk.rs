@@ -1,15 +1,14 @@
-//! A disk that is full: writes are refused, reads and removals go on, and space is all it takes to
-//! go on.
+//! On a full disk, writes are rejected while reads and deletes still work. Writes resume once there is space.
 
 use std::fs;
 
-use super::node::{Node, Setup};
+use super::node::{Holdings, Node, Setup};
 use super::ring;
 use crate::small_disk::SmallDisk;
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_full_disk_refuses_writes_serves_reads_and_goes_on_when_there_is_space() {
+fn full_disk_rejects_writes_serves_reads_and_recovers() {
     let setup = Setup::new();
     let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     disk.take(512 * 1024);
@@ -38,7 +37,7 @@ fn a_full_disk_refuses_writes_serves_reads_and_goes_on_when_there_is_space() {
     node.kill9();
     node.restart();
     node.wait_ready();
-    let (_, keys, tombstones) = node.holdings();
+    let Holdings { keys, tombstones, .. } = node.holdings();
     assert_eq!((keys, tombstones), (written + 1, 0));
     let mut client = node.client();
     for key in (0..written).map(|i| format!("k{i}")).chain(["after".to_owned()]) {
@@ -49,7 +48,7 @@ fn a_full_disk_refuses_writes_serves_reads_and_goes_on_when_there_is_space() {
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_full_disk_takes_removals_which_stay_after_a_kill_and_refuses_values_all_the_while() {
+fn full_disk_accepts_deletes_that_survive_sigkill() {
     let setup = Setup::new();
     let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     let mut node = with_values(setup);
@@ -66,20 +65,20 @@ fn a_full_disk_takes_removals_which_stay_after_a_kill_and_refuses_values_all_the
         client.add(&key, &large).failed(507, "disk_full");
         assert_eq!(client.get(&key).value(), None);
     }
-    // Also of what was never there.
+    // Deleting a key that never existed works, too.
     assert_eq!(client.remove("never written").succeeded().value(), None);
     node.kill9();
     disk.free();
     node.restart();
     node.wait_ready();
-    let (_, keys, tombstones) = node.holdings();
+    let Holdings { keys, tombstones, .. } = node.holdings();
     assert_eq!((keys, tombstones), (100, 101));
     let mut client = node.client();
     for i in 0..200 {
         let expected = (i >= 100).then_some(&value);
         assert_eq!(client.get(&format!("k{i}")).value().as_ref(), expected, "k{i}");
     }
-    // Space is all it takes, also without a restart.
+    // Writes resume once there is space, even without a restart.
     disk.take_all();
     client.add("large", &large).failed(507, "disk_full");
     client.remove("k100").succeeded();
@@ -103,15 +102,14 @@ fn small() -> String {
     "x".repeat(1_000)
 }
 
-/// Ends nodes, of whose directories one is mounted: the file system goes before the directory that it
-/// is mounted in.
+/// Stops the nodes and unmounts `disk` before their directories are deleted.
 fn end(nodes: impl IntoIterator<Item = Node>, disk: SmallDisk) {
     let setups: Vec<_> = nodes.into_iter().map(|node| node.setup().clone()).collect();
     drop(disk);
     drop(setups);
 }
 
-/// The number of the node's last start.
+/// The generation in the node's `node.json`, which rises with each start.
 fn generation(node: &Node) -> u64 {
     let text = fs::read(node.setup().data_dir().join("node.json")).unwrap();
     let metadata: serde_json::Value = serde_json::from_slice(&text).unwrap();
@@ -120,7 +118,7 @@ fn generation(node: &Node) -> u64 {
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_node_that_starts_on_a_full_disk_serves_reads_and_takes_removals() {
+fn node_started_on_full_disk_serves_reads_and_deletes() {
     let setup = Setup::new();
     let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     let mut node = with_values(setup);
@@ -153,13 +151,13 @@ fn a_node_that_starts_on_a_full_disk_serves_reads_and_takes_removals() {
     disk.free();
     client = node.client();
     client.add("large", &"x".repeat(200_000)).succeeded();
-    assert_eq!((node.holdings().1, node.holdings().2), (141, 60));
+    assert_eq!((node.holdings().keys, node.holdings().tombstones), (141, 60));
     end([node], disk);
 }
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_member_that_starts_on_a_full_disk_comes_back_into_its_cluster() {
+fn node_started_on_full_disk_rejoins_cluster() {
     let setup = Setup::new();
     let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     let mut node = setup.start_ready();

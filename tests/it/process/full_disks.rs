@@ -1,21 +1,20 @@
-//! Clusters with full disks, also when their nodes start: reads and removals go on, and space is all that it
-//! takes to be equal again.
+//! Clusters with full disks, also at startup: reads and deletes work, and nodes converge once there is space.
 
 use super::client::Client;
 use super::node::{Node, Setup};
 use super::ring::{wait_equal, wait_joined};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 use crate::small_disk::SmallDisk;
 
-/// Waits until `/readyz` names the disk with this status.
+/// Waits until `/readyz` returns `status` and reports a full disk.
 fn wait_named(node: &Node, status: u16) {
-    eventually("/readyz names the disk", PATIENCE, || {
+    eventually("/readyz names the disk", TIMEOUT, || {
         let ready = node.client().ask("GET", "/readyz");
         is(ready.status == status && ready.body.contains("the disk is full"), ready.body)
     });
 }
 
-/// Writes through every node until no node takes more, which are the keys that were.
+/// Writes through the nodes in turn until all of them reject writes. Returns the keys that were written.
 fn fill(clients: &mut [Client], value: &str) -> Vec<String> {
     let (mut written, mut refused) = (Vec::new(), 0);
     for i in 0..1_000 {
@@ -37,7 +36,7 @@ fn fill(clients: &mut [Client], value: &str) -> Vec<String> {
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn three_nodes_that_start_on_a_full_disk_serve_reads_and_take_removals_after_a_stop_and_a_kill() {
+fn cluster_restarted_on_full_disk_serves_reads_and_deletes() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("disk");
     let disk = SmallDisk::mount(&root, 4 << 20);
@@ -78,18 +77,18 @@ fn three_nodes_that_start_on_a_full_disk_serve_reads_and_take_removals_after_a_s
         }
     }
     disk.free();
-    eventually("values are taken again", PATIENCE, || {
+    eventually("values are taken again", TIMEOUT, || {
         let reply = nodes[0].client().add_to("new", &value, "all");
         is(reply.status == 200 && reply.verdict() == "success", reply.body)
     });
     wait_equal(&nodes);
-    assert_eq!(nodes[0].holdings().1, written.len() as u64 + 1);
+    assert_eq!(nodes[0].holdings().keys, written.len() as u64 + 1);
     drop(nodes);
     drop(disk);
 }
 
-/// A node on this disk, which lacks data that the other one has, answers with that; and counts as soon as
-/// there is space.
+/// Asserts that `node`, whose full disk has no room for the data of `other`, serves requests through `other`.
+/// Then frees the disk and asserts that `node` counts toward quorums again.
 fn is_answered_for_until_there_is_space(node: &Node, other: &Node, disk: &SmallDisk, large: &str) {
     wait_named(node, 503);
     let mut client = node.client();
@@ -102,7 +101,7 @@ fn is_answered_for_until_there_is_space(node: &Node, other: &Node, disk: &SmallD
     assert_eq!((client.get("k1").value(), other.client().get("k1").value()), (None, None));
     // The other one has space for it.
     assert_eq!(client.add("k2", &large[..300_000]).succeeded().quorum(), (1, 1));
-    // What is not whole is no backup.
+    // A node with incomplete data cannot make a backup.
     client.ask("GET", "/admin/backup").failed(503, "not_ready");
     disk.free();
     wait_joined([node, other]);
@@ -112,7 +111,7 @@ fn is_answered_for_until_there_is_space(node: &Node, other: &Node, disk: &SmallD
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_member_whose_disk_was_filled_while_it_was_away_answers_with_what_others_hold() {
+fn node_rejoining_with_full_disk_serves_data_from_peers() {
     let setup = Setup::new();
     let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     let other = Setup::new().start_ready();
@@ -132,7 +131,7 @@ fn a_member_whose_disk_was_filled_while_it_was_away_answers_with_what_others_hol
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_node_whose_disk_is_too_small_for_what_it_joins_answers_with_what_others_hold() {
+fn new_node_with_too_small_disk_serves_data_from_peers() {
     let setup = Setup::new();
     let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     disk.take(800_000);
@@ -147,7 +146,7 @@ fn a_node_whose_disk_is_too_small_for_what_it_joins_answers_with_what_others_hol
     end(node, disk);
 }
 
-/// The file system goes before the directory that it is mounted in.
+/// Stops the node and unmounts `disk` before the node's directory is deleted.
 fn end(node: Node, disk: SmallDisk) {
     let setup = node.setup().clone();
     drop(node);

@@ -1,5 +1,4 @@
-//! `max_memory`: what makes the data grow is refused, everything else works, and what is freed can be
-//! used again.
+//! At `max_memory`, writes that grow the data are rejected. Everything else works, and freed memory is reused.
 
 use std::io::{BufReader, Write};
 use std::thread;
@@ -9,9 +8,8 @@ use crate::results;
 use super::client::{Client, open, read_reply};
 use super::mutation::resident_kib;
 use super::node::{Node, Setup};
-use super::turn::Turn;
 
-/// Some bytes of a line of `/metrics`.
+/// The value of the metric `name` in `/metrics`, if present.
 fn metric(client: &mut Client, name: &str) -> Option<u64> {
     let text = client.ask("GET", "/metrics").body;
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
@@ -19,7 +17,7 @@ fn metric(client: &mut Client, name: &str) -> Option<u64> {
 }
 
 #[test]
-fn a_full_memory_refuses_growth_and_serves_everything_else() {
+fn full_memory_rejects_growth_but_serves_other_requests() {
     const LIMIT: u64 = 1 << 20;
     // What each value takes, as the allocator rounds it.
     const TAKEN: u64 = 20_480 + 200;
@@ -44,7 +42,7 @@ fn a_full_memory_refuses_growth_and_serves_everything_else() {
     for refused in ["one more", "k0"] {
         client.add(refused, &"x".repeat(50_000)).failed(507, "memory_full");
     }
-    // Nothing was done, and what makes nothing grow is.
+    // The rejected writes had no effect, and writes that do not grow the data succeed.
     assert_eq!(client.get("one more").value(), None);
     assert_eq!(client.get("k0").value().as_ref(), Some(&value));
     client.add("k0", &"y".repeat(20_000)).succeeded();
@@ -53,7 +51,7 @@ fn a_full_memory_refuses_growth_and_serves_everything_else() {
     client.add("one more", &value).failed(507, "memory_full");
     assert_eq!(client.remove("k1").succeeded().value().as_ref(), Some(&value));
     client.add("one more", &value[..19_700]).succeeded();
-    // The log brings it all back, and the limit holds on.
+    // The log restores all data, and the limit still applies.
     node.kill9();
     node.restart();
     node.wait_ready();
@@ -63,7 +61,7 @@ fn a_full_memory_refuses_growth_and_serves_everything_else() {
 }
 
 #[test]
-fn by_default_the_limit_is_less_than_the_memory_of_the_machine() {
+fn default_memory_limit_is_below_machine_memory() {
     let node = Setup::new().start_ready();
     let limit = metric(&mut node.client(), "lally_memory_limit_bytes").unwrap();
     let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap();
@@ -72,15 +70,15 @@ fn by_default_the_limit_is_less_than_the_memory_of_the_machine() {
     assert!(node.log().contains(&format!("max_memory={limit}")), "{}", node.log());
 }
 
-/// What the process may have beside its data, and a quarter of that.
+/// The memory that the process may use beyond 1.25 times its data limit, in MiB.
 const BESIDES_MIB: u64 = 128;
 
 const CONNECTIONS: usize = 4;
 
-/// Requests that are sent before the first of their answers is read.
+/// How many requests are pipelined.
 const AT_ONCE: usize = 200;
 
-/// Offers keys of their own to a node, as fast as it answers; how many it took, and how many it refused.
+/// Writes the numbered `keys` as fast as possible. Returns how many were accepted and how many were rejected.
 fn offer(node: &Node, keys: std::ops::Range<usize>) -> (usize, usize) {
     let mut connection = BufReader::new(open(node.http()).unwrap());
     let (mut taken, mut refused) = (0, 0);
@@ -107,13 +105,12 @@ fn offer(node: &Node, keys: std::ops::Range<usize>) -> (usize, usize) {
     (taken, refused)
 }
 
-/// 10,000,000 keys for 256 MiB by `make hostile`.
+/// 10,000,000 keys for 256 MiB by `make verify PARTS=hostile SIZE=full`.
 #[test]
-#[ignore = "a campaign; run by make hostile"]
-fn more_keys_than_memory_has_room_for_are_refused_and_the_process_stays_small() {
-    let _alone = Turn::alone();
+#[ignore = "a campaign; run by make verify PARTS=hostile"]
+fn excess_keys_are_rejected_and_resident_memory_stays_bounded() {
     let offered: usize = results::from_env("LALLY_TEST_OFFERED").unwrap_or(40_000);
-    // As many again are offered as there is room for, or more.
+    // At least twice as many keys are written as fit.
     let limit_mib = (offered as u64 * 256 / 10_000_000).max(2);
     let node = Setup::new().args(["--max-memory", &format!("{limit_mib}MiB")]).start_ready();
     let share = offered / CONNECTIONS;

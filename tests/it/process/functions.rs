@@ -50,7 +50,7 @@ fn libraries_survive_flushes_failovers_and_restarts_and_are_in_backups() {
 }
 
 #[test]
-fn libraries_that_were_loaded_apart_merge_one_by_one() {
+fn libraries_loaded_on_separate_nodes_merge_per_library() {
     let mut nodes = [(); 2].map(|()| Setup::new().args(REDIS).start_ready());
     let [mut first, mut second] = nodes.each_ref().map(connect);
     define(&mut first, "b", "shared", "return 'b'");
@@ -72,7 +72,7 @@ fn libraries_that_were_loaded_apart_merge_one_by_one() {
 }
 
 #[test]
-fn a_function_obeys_the_policy_and_the_limits_of_scripts() {
+fn function_obeys_write_policy_and_script_limits() {
     let node =
         Setup::new().args(REDIS).yaml("policy: [{refuse: add, value_over: 5}]").start_ready();
     let mut client = connect(&node);

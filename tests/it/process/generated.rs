@@ -1,4 +1,4 @@
-//! Completions and man pages, read by the programs that they are for.
+//! Checks the generated shell completions and man pages with the shells and with groff.
 
 use std::fs;
 use std::process::Command;
@@ -14,7 +14,7 @@ fn printed(args: &[&str]) -> String {
 
 #[test]
 #[ignore = "needs zsh and fish; run by make test-system"]
-fn completions_are_scripts_that_their_shells_can_read() {
+fn completion_scripts_are_valid_in_their_shells() {
     let place = tempfile::tempdir().unwrap();
     for (shell, check) in [("bash", "-n"), ("zsh", "-n"), ("fish", "--no-execute")] {
         let script = place.path().join(shell);
@@ -51,14 +51,14 @@ fn bash_completes_commands_and_flags() {
 }
 
 #[test]
-fn an_unknown_shell_is_refused_with_those_that_there_are() {
+fn unknown_shell_error_lists_supported_shells() {
     Setup::new().run_command(["completions", "sh"]).refused(2, &["bash", "zsh", "fish"]);
     Setup::new().run_command(["completions"]).refused(2, &["SHELL"]);
 }
 
 #[test]
 #[ignore = "needs groff and man; run by make test-system"]
-fn each_command_has_a_man_page_that_groff_renders_without_a_complaint() {
+fn man_pages_render_without_groff_warnings() {
     let place = tempfile::tempdir().unwrap();
     let dir = place.path().join("share/man1");
     assert_eq!(printed(&["man", "--dir", dir.to_str().unwrap()]), "");
@@ -87,7 +87,7 @@ fn each_command_has_a_man_page_that_groff_renders_without_a_complaint() {
 }
 
 #[test]
-fn pages_that_cannot_be_written_are_a_failure() {
+fn man_command_fails_if_directory_is_unwritable() {
     let setup = Setup::new();
     fs::write(setup.dir().join("file"), "").unwrap();
     setup.run_command(["man", "--dir", "file/man1"]).refused(1, &["cannot write", "file/man1"]);

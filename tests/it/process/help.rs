@@ -62,7 +62,7 @@ fn add_keys(node: &Node) {
 }
 
 #[test]
-fn every_example_of_a_command_succeeds() {
+fn every_help_example_succeeds() {
     // The examples of `lally log` need the directory of a stopped node.
     let mut stopped = Setup::new().start_ready();
     add_keys(&stopped);
@@ -113,7 +113,7 @@ fn every_example_of_a_command_succeeds() {
 }
 
 #[test]
-fn every_example_that_starts_a_node_gets_ready() {
+fn every_help_example_that_starts_node_becomes_ready() {
     let mut examples = all_examples(&CommandLine::command());
     examples.retain(|example| starts_a_node(example));
     assert!(examples.len() >= 3, "{examples:#?}");

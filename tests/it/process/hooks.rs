@@ -1,5 +1,5 @@
-//! The hooks that come with Lally: rules that refuse, and webhooks whose receiver is there, slow, gone,
-//! back again or on a node that is killed.
+//! The built-in hooks: policy rules that reject requests, and webhooks. Webhook receivers may be up, slow, down
+//! or restarted, and the node may be killed.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -16,13 +16,13 @@ use super::client::Client;
 use super::node::{Node, Setup, contents, free_port};
 use super::receiver::{NEVER, Receiver};
 use super::ring;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
 const REFERENCE: &str = include_str!("../../../docs/hooks.md");
 
 const SECRET: &str = "a secret of the tests";
 
-/// A node with a webhook to this address, and more lines for it.
+/// A setup with a webhook to `to`. `more` adds YAML settings to the webhook.
 fn hooked(to: SocketAddr, more: &str) -> Setup {
     let url = format!("http://{to}/changes?from=lally");
     with_webhook(&format!("name: w, url: '{url}', secret_file: secret, {more}"))
@@ -43,13 +43,13 @@ fn metric(node: &Node, name: &str) -> u64 {
 }
 
 fn wait_for_metric(node: &Node, name: &str, expected: u64) {
-    eventually(&format!("{name} is {expected}"), PATIENCE, || {
+    eventually(&format!("{name} is {expected}"), TIMEOUT, || {
         let value = metric(node, name);
         is(value == expected, value)
     });
 }
 
-/// Writes keys that begin so; their names, sorted.
+/// Writes `count` keys that start with `prefix`, and returns their names, sorted.
 fn write(node: &Node, prefix: &str, count: usize) -> Vec<String> {
     let mut client = node.client();
     let keys: Vec<_> = (0..count).map(|n| format!("{prefix}:{n:03}")).collect();
@@ -60,7 +60,7 @@ fn write(node: &Node, prefix: &str, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_policy_refuses_by_key_and_by_length_with_its_reason() {
+fn policy_rejects_by_key_and_value_length_with_reason() {
     let policy = "\
 policy:
   - refuse: [add, remove]
@@ -88,7 +88,7 @@ policy:
     client.get("note:1").succeeded();
     client.add("secret", "v").succeeded();
     assert!(client.get("secret").text("message").ends_with("ask somebody else"));
-    // No thread waits for a hook that refuses only.
+    // A hook that only rejects requests needs no thread.
     let threads = format!("/proc/{}/task", node.pid());
     let names = fs::read_dir(threads).unwrap();
     let names = names.map(|task| fs::read_to_string(task.unwrap().path().join("comm")).unwrap());
@@ -96,7 +96,7 @@ policy:
 }
 
 #[test]
-fn a_policy_holds_however_many_ask_at_a_time() {
+fn policy_holds_under_concurrent_requests() {
     let node = Setup::new().yaml("policy: [{refuse: add, keys: 'frozen:*'}]").start_ready();
     let bodies: Vec<_> =
         (0..200).map(|n| json!({"key": format!("frozen:{n}"), "value": "v"})).collect();
@@ -109,11 +109,11 @@ fn a_policy_holds_however_many_ask_at_a_time() {
             });
         }
     });
-    assert_eq!(node.holdings().1, 0);
+    assert_eq!(node.holdings().keys, 0);
 }
 
 #[test]
-fn a_bit_is_posted_as_a_change_of_its_string_and_an_expiry_names_its_field() {
+fn webhook_reports_setbit_as_string_change_and_hexpire_with_field() {
     let receiver = Receiver::start();
     let node = hooked(receiver.addr(), "values: true, parallel: 1")
         .args(super::redis::REDIS)
@@ -131,7 +131,7 @@ fn a_bit_is_posted_as_a_change_of_its_string_and_an_expiry_names_its_field() {
 }
 
 #[test]
-fn a_change_is_posted_once_signed_and_as_the_reference_says() {
+fn webhook_posts_each_change_once_signed_and_in_documented_format() {
     let receiver = Receiver::start();
     let more = "keys: ['user:*'], except_keys: ['*:tmp'], values: true, parallel: 1";
     let node = hooked(receiver.addr(), more).start_ready();
@@ -167,13 +167,13 @@ fn a_change_is_posted_once_signed_and_as_the_reference_says() {
 }
 
 #[test]
-fn a_secret_is_replaced_by_a_hangup_or_stays_and_what_needs_a_restart_is_said() {
+fn sighup_reloads_valid_webhook_secret_and_logs_what_needs_restart() {
     let receiver = Receiver::start();
     let node = hooked(receiver.addr(), "parallel: 1").start_ready();
     let write = |key: &str| {
         node.client().add(key, "v").succeeded();
         let post = |post: &super::receiver::Post| post.body.contains(key);
-        eventually("the change is posted", PATIENCE, || {
+        eventually("the change is posted", TIMEOUT, || {
             receiver.posts().into_iter().find(post).ok_or(node.log())
         })
     };
@@ -198,7 +198,7 @@ fn a_secret_is_replaced_by_a_hangup_or_stays_and_what_needs_a_restart_is_said() 
 }
 
 #[test]
-fn of_a_cluster_only_the_node_that_a_client_called_posts() {
+fn only_coordinator_posts_webhook() {
     let receiver = Receiver::start();
     let first = hooked(receiver.addr(), "").start_ready();
     let second = hooked(receiver.addr(), "").seed(first.grpc()).start_ready();
@@ -209,7 +209,7 @@ fn of_a_cluster_only_the_node_that_a_client_called_posts() {
         keys.extend(write(node, prefix, 20));
         wait_for_metric(node, "deliveries_total", 20);
     }
-    eventually("the nodes are equal", PATIENCE, || {
+    eventually("the nodes are equal", TIMEOUT, || {
         is(nodes[0].holdings() == nodes[1].holdings(), "they differ")
     });
     receiver.wait_for(&keys);
@@ -217,19 +217,19 @@ fn of_a_cluster_only_the_node_that_a_client_called_posts() {
 }
 
 #[test]
-fn what_a_receiver_fails_at_is_sent_again_and_what_it_refuses_is_not() {
+fn webhook_retries_server_errors_but_not_client_errors() {
     let receiver = Receiver::start();
     let node = hooked(receiver.addr(), "parallel: 1").start_ready();
     receiver.answer(503);
     let key = write(&node, "late", 1);
-    eventually("it was tried twice", PATIENCE, || {
+    eventually("it was tried twice", TIMEOUT, || {
         is(receiver.posts().len() >= 2, receiver.posts().len())
     });
     node.wait_for_log(&["webhook delivery failed", "status 503"]);
     receiver.answer(204);
     wait_for_metric(&node, "deliveries_total", 1);
     node.wait_for_log(&["webhook delivery recovered"]);
-    // One change: the same id and body each time, and a signature of its own.
+    // Every retry has the same id and body, and its own signature.
     let posts = receiver.posts();
     assert!(posts.iter().all(|post| post.body == posts[0].body && post.is_signed_with(SECRET)));
     assert_eq!(receiver.keys(), key);
@@ -242,8 +242,7 @@ fn what_a_receiver_fails_at_is_sent_again_and_what_it_refuses_is_not() {
 }
 
 #[test]
-fn a_receiver_that_is_gone_or_hangs_costs_nobody_anything_and_hears_of_everything_when_it_is_back()
-{
+fn down_or_hung_receiver_blocks_no_write_and_gets_all_changes_later() {
     let receiver = Receiver::start();
     let addr = receiver.addr();
     let more = "timeout: 1s, outbox: true";
@@ -263,7 +262,7 @@ fn a_receiver_that_is_gone_or_hangs_costs_nobody_anything_and_hears_of_everythin
 }
 
 #[test]
-fn what_does_not_fit_into_the_queue_is_dropped_counted_and_warned_of() {
+fn full_webhook_queue_drops_changes_with_metric_and_warning() {
     for outbox in [false, true] {
         let nobody = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let more = format!("max_queue_changes: 10, outbox: {outbox}");
@@ -276,7 +275,7 @@ fn what_does_not_fit_into_the_queue_is_dropped_counted_and_warned_of() {
 }
 
 #[test]
-fn a_graceful_stop_delivers_what_it_can_and_says_what_it_cannot() {
+fn shutdown_drains_webhook_queue_or_logs_lost_changes() {
     let receiver = Receiver::start();
     let mut node = hooked(receiver.addr(), "").start_ready();
     let keys = write(&node, "k", 100);
@@ -292,7 +291,7 @@ fn a_graceful_stop_delivers_what_it_can_and_says_what_it_cannot() {
 }
 
 #[test]
-fn a_node_that_is_killed_before_it_delivered_delivers_everything_when_it_is_back() {
+fn outbox_delivers_pending_changes_after_sigkill() {
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
     let mut node = hooked(addr, "outbox: true").start_ready();
     let mut keys = write(&node, "k", 100);
@@ -305,10 +304,10 @@ fn a_node_that_is_killed_before_it_delivered_delivers_everything_when_it_is_back
     node.restart();
     receiver.wait_for(&keys);
     wait_for_metric(&node, "queue_length", 0);
-    // Each once: nobody took any of them before.
+    // Each change arrives once, because none was delivered before.
     assert_eq!(receiver.posts().len(), 200);
     assert_eq!(node.terminate(), Some(0));
-    // And none again.
+    // None is delivered again after a restart.
     node.restart();
     node.wait_ready();
     assert_eq!(metric(&node, "queue_length"), 0);
@@ -316,7 +315,7 @@ fn a_node_that_is_killed_before_it_delivered_delivers_everything_when_it_is_back
 }
 
 #[test]
-fn what_was_in_the_log_and_not_in_the_outbox_yet_is_found_there() {
+fn changes_missing_from_outbox_are_recovered_from_log() {
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
     let mut node = hooked(addr, "outbox: true, keys: 'k*'").start_ready();
     let mut keys = write(&node, "k", 20);
@@ -324,7 +323,7 @@ fn what_was_in_the_log_and_not_in_the_outbox_yet_is_found_there() {
     node.client().remove(&keys[19]).succeeded();
     wait_for_metric(&node, "queue_length", 21);
     node.kill9();
-    // As if it had been killed before the first of them was put there.
+    // Simulate a kill before the first change reached the outbox.
     let outbox = node.setup().data_dir().join("outbox/w");
     let segments = contents(&outbox).into_iter().map(|(name, _)| name);
     for segment in segments.filter(|name| name.extension().is_some_and(|e| e == "outbox")) {
@@ -341,7 +340,7 @@ fn what_was_in_the_log_and_not_in_the_outbox_yet_is_found_there() {
 }
 
 #[test]
-fn a_webhook_that_begins_hears_nothing_of_what_was_before() {
+fn new_webhook_gets_no_earlier_changes() {
     let receiver = Receiver::start();
     let mut node = Setup::new().start_ready();
     write(&node, "before", 10);
@@ -358,14 +357,14 @@ fn a_webhook_that_begins_hears_nothing_of_what_was_before() {
     receiver.wait_for(&keys);
 }
 
-/// The blocks of the reference in this language.
+/// The code blocks of `docs/hooks.md` in this language.
 fn blocks(language: &str) -> Vec<&'static str> {
     let begins = format!("```{language}\n");
     let blocks = REFERENCE.split(begins.as_str()).skip(1);
     blocks.map(|block| block.split("```").next().unwrap()).collect()
 }
 
-/// A program that ends with the test.
+/// A child process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -377,7 +376,7 @@ impl Drop for Running {
 
 #[test]
 #[ignore = "needs python3; run by make test-system"]
-fn the_receiver_of_the_reference_believes_the_node_of_the_reference_and_nobody_else() {
+fn documented_receiver_accepts_node_and_rejects_forged_signature() {
     let setup = Setup::new();
     let place = |name: &str| setup.dir().join(name);
     fs::write(place("receiver.py"), blocks("python")[0]).unwrap();
@@ -410,7 +409,7 @@ fn the_receiver_of_the_reference_believes_the_node_of_the_reference_and_nobody_e
 }
 
 #[test]
-fn the_policy_of_the_reference_refuses_what_it_says() {
+fn documented_policy_rejects_as_described() {
     let node = Setup::new().yaml(blocks("yaml")[0]).start_ready();
     let mut client = node.client();
     let refused = client.add("frozen:1", "v");
@@ -421,7 +420,7 @@ fn the_policy_of_the_reference_refuses_what_it_says() {
     client.add("app:1", "v").succeeded();
 }
 
-/// A certificate for the loopback address, and the server that has it.
+/// A self-signed certificate for the loopback address as PEM, and a server configuration that uses it.
 fn certified() -> (String, ServerConfig) {
     let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
@@ -435,7 +434,7 @@ fn certified() -> (String, ServerConfig) {
 }
 
 #[test]
-fn https_goes_to_whom_the_authority_knows_and_to_nobody_else() {
+fn https_webhook_delivers_only_to_trusted_certificate() {
     let (authority, config) = certified();
     let receiver = Receiver::start_tls(config);
     let url = format!("https://{}/", receiver.addr());
@@ -457,7 +456,7 @@ fn https_goes_to_whom_the_authority_knows_and_to_nobody_else() {
 }
 
 #[test]
-fn a_webhook_that_cannot_work_is_refused_before_anything_is_touched() {
+fn invalid_webhook_config_is_rejected_before_touching_disk() {
     let http = "name: w, url: 'http://h/secret-path'";
     for (webhook, says) in [
         (format!("{http}, secret_file: none"), "w, secret_file: none"),

@@ -1,4 +1,4 @@
-//! The four calls and the operations: shapes with their order, codes, limits.
+//! The basic HTTP API and its operational endpoints: response fields and their order, error codes, limits.
 
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ fn is_rfc3339_with_nanoseconds(timestamp: &str) {
 }
 
 #[test]
-fn every_answer_has_all_fields_in_the_promised_order() {
+fn responses_have_all_fields_in_documented_order() {
     let node = node();
     let mut client = node.client();
     let added = client.add("k", "v");
@@ -53,7 +53,7 @@ fn every_answer_has_all_fields_in_the_promised_order() {
 }
 
 #[test]
-fn the_text_of_an_answer_is_the_one_of_the_interface() {
+fn response_body_matches_documented_text() {
     let node = node();
     let reply = node.client().add("k", "v");
     let start = format!(
@@ -64,7 +64,7 @@ fn the_text_of_an_answer_is_the_one_of_the_interface() {
 }
 
 #[test]
-fn an_absent_key_is_a_successful_answer_that_says_so() {
+fn get_of_missing_key_succeeds_with_null_value() {
     let node = node();
     let mut client = node.client();
     let never = client.get("never");
@@ -79,22 +79,22 @@ fn an_absent_key_is_a_successful_answer_that_says_so() {
 }
 
 #[test]
-fn a_removal_returns_what_it_removed_and_always_leaves_a_tombstone() {
+fn remove_returns_old_value_and_always_leaves_tombstone() {
     let node = node();
     let mut client = node.client();
     client.add("k", "v").succeeded();
-    assert_eq!(node.holdings().1, 1);
+    assert_eq!(node.holdings().keys, 1);
     assert_eq!(client.remove("k").value().as_deref(), Some("v"));
-    assert_eq!((node.holdings().1, node.holdings().2), (0, 1));
+    assert_eq!((node.holdings().keys, node.holdings().tombstones), (0, 1));
     assert_eq!(client.remove("never").value(), None);
-    assert_eq!((node.holdings().1, node.holdings().2), (0, 2));
+    assert_eq!((node.holdings().keys, node.holdings().tombstones), (0, 2));
     client.add("k", "again").succeeded();
     assert_eq!(client.get("k").value().as_deref(), Some("again"));
-    assert_eq!((node.holdings().1, node.holdings().2), (1, 1));
+    assert_eq!((node.holdings().keys, node.holdings().tombstones), (1, 1));
 }
 
 #[test]
-fn successive_writes_show_larger_timestamps_also_after_a_restart() {
+fn timestamps_increase_across_writes_and_restarts() {
     let mut node = node();
     let mut last = String::new();
     for round in 0..3 {
@@ -113,7 +113,7 @@ fn successive_writes_show_larger_timestamps_also_after_a_restart() {
 }
 
 #[test]
-fn the_last_value_wins() {
+fn last_write_wins() {
     let node = node();
     let mut client = node.client();
     for value in ["one", "two", "three"] {
@@ -123,7 +123,7 @@ fn the_last_value_wins() {
 }
 
 #[test]
-fn a_request_may_name_its_own_quorum_and_timeout() {
+fn request_can_override_quorum_and_timeout() {
     let node = node();
     let mut client = node.client();
     for (quorum, verdict, required) in [
@@ -151,7 +151,7 @@ fn a_request_may_name_its_own_quorum_and_timeout() {
 }
 
 #[test]
-fn a_partial_write_is_stored() {
+fn write_that_misses_quorum_is_still_stored() {
     let node = node();
     let reply = node.client().add_to("k", "v", 2);
     assert_eq!(reply.verdict(), "partial");
@@ -159,7 +159,7 @@ fn a_partial_write_is_stored() {
 }
 
 #[test]
-fn bodies_that_are_not_what_they_should_be_are_bad_requests() {
+fn malformed_bodies_get_400() {
     let node = node();
     let mut client = node.client();
     let long_key = "x".repeat(1025);
@@ -221,11 +221,15 @@ fn bodies_that_are_not_what_they_should_be_are_bad_requests() {
         client.call("POST", "/add", &body).failed(400, "bad_request");
     }
     client.send("POST", "/get", &[JSON], b"{\"key\":\"\xff\xfe\"}").failed(400, "bad_request");
-    assert_eq!((node.holdings().1, node.holdings().2), (0, 0), "a refused request did something");
+    assert_eq!(
+        (node.holdings().keys, node.holdings().tombstones),
+        (0, 0),
+        "a refused request did something"
+    );
 }
 
 #[test]
-fn keys_are_from_1_to_1024_bytes() {
+fn keys_must_be_1_to_1024_bytes() {
     let node = node();
     let mut client = node.client();
     for key in ["k".to_owned(), "x".repeat(1024), "é".repeat(512)] {
@@ -241,7 +245,7 @@ fn keys_are_from_1_to_1024_bytes() {
 }
 
 #[test]
-fn values_are_up_to_1_mib() {
+fn values_are_limited_to_1_mib() {
     let node = node();
     let mut client = node.client();
     let largest = "v".repeat(1 << 20);
@@ -258,7 +262,7 @@ fn values_are_up_to_1_mib() {
 }
 
 #[test]
-fn bodies_over_7_mib_are_too_large() {
+fn bodies_over_7_mib_get_413() {
     let node = node();
     let body = json!({"key": "k", "value": "v".repeat(7 << 20)}).to_string();
     let mut client = node.client();
@@ -276,7 +280,7 @@ fn bodies_over_7_mib_are_too_large() {
 }
 
 #[test]
-fn a_chunked_body_is_fine() {
+fn chunked_body_is_accepted() {
     let node = node();
     let chunks = ["{\"key\":", "\"k\",", "\"value\":\"v\"}"];
     let mut wire = chunks.map(|c| format!("{:x}\r\n{c}\r\n", c.len())).concat();
@@ -287,7 +291,7 @@ fn a_chunked_body_is_fine() {
 }
 
 #[test]
-fn only_json_content_types_are_taken_and_none_is_fine() {
+fn content_type_must_be_json_or_absent() {
     let node = node();
     let mut client = node.client();
     let body = br#"{"key":"k","value":"v"}"#;
@@ -303,7 +307,7 @@ fn only_json_content_types_are_taken_and_none_is_fine() {
 }
 
 #[test]
-fn a_compressed_body_is_refused_with_the_reason() {
+fn compressed_body_is_rejected_with_reason() {
     let node = node();
     let gzip = [JSON, ("content-encoding", "gzip")];
     let refused = node.client().send("POST", "/add", &gzip, &[0x1f, 0x8b, 8, 0]);
@@ -314,7 +318,7 @@ fn a_compressed_body_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_slash_at_the_end_of_a_path_changes_nothing() {
+fn trailing_slash_in_path_is_ignored() {
     let node = node();
     let mut client = node.client();
     client.call("POST", "/add/", &json!({"key": "k", "value": "v"})).succeeded();
@@ -325,7 +329,7 @@ fn a_slash_at_the_end_of_a_path_changes_nothing() {
 }
 
 #[test]
-fn unknown_paths_and_wrong_methods_are_told_apart() {
+fn unknown_path_gets_404_and_wrong_method_gets_405() {
     let node = node();
     let mut client = node.client();
     for path in ["/", "/nope", "/add//", "/get/k", "/nodes/1", "/ADD"] {
@@ -355,27 +359,27 @@ fn unknown_paths_and_wrong_methods_are_told_apart() {
 }
 
 #[test]
-fn head_is_answered_without_a_body() {
+fn head_response_has_no_body() {
     let node = node();
     let mut client = node.client();
     for (path, status) in [("/healthz", 200), ("/nope", 404)] {
         let reply = client.ask("HEAD", path);
         assert_eq!((reply.status, reply.body.as_str()), (status, ""), "{path}");
     }
-    // The connection is still in step.
+    // The connection is still usable.
     client.add("k", "v").succeeded();
     assert_eq!(client.connections, 1);
 }
 
 #[test]
-fn a_node_alone_lists_no_other_nodes() {
+fn single_node_lists_no_peers() {
     let node = node();
     let reply = node.client().ask("GET", "/nodes");
     assert_eq!((reply.status, reply.body.as_str()), (200, r#"{"status":"success","nodes":[]}"#));
 }
 
 #[test]
-fn the_cluster_page_has_the_promised_shape() {
+fn cluster_endpoint_has_documented_fields() {
     let node = node();
     let mut client = node.client();
     client.add("k", "v").succeeded();
@@ -383,7 +387,7 @@ fn the_cluster_page_has_the_promised_shape() {
     let reply = client.ask("GET", "/cluster");
     assert_eq!(
         reply.shape(),
-        "{status,cluster,node{id,grpc_addr,http_addr,state,home,home_partitions,redis_addr,version,keys,memory_bytes},members[],keys,tombstones,digest,horizon,term}"
+        "{status,cluster,node{id,grpc_addr,http_addr,state,primary,primary_partitions,redis_addr,version,keys,memory_bytes},members[],keys,tombstones,digest,gc_watermark,term}"
     );
     let cluster = reply.json();
     assert_eq!(cluster["status"], "success");
@@ -394,12 +398,12 @@ fn the_cluster_page_has_the_promised_shape() {
     super::ring::wait_joined([&node, &other]);
     assert_eq!(
         client.ask("GET", "/cluster").shape(),
-        "{status,cluster,node{id,grpc_addr,http_addr,state,home,home_partitions,redis_addr,version,keys,memory_bytes},\
-         members[{id,grpc_addr,http_addr,state,home,home_partitions,redis_addr,hints,in_sync,clock_offset_ms,last_heard_ms,lag_ms,version,keys,memory_bytes}],keys,tombstones,digest,horizon,term}"
+        "{status,cluster,node{id,grpc_addr,http_addr,state,primary,primary_partitions,redis_addr,version,keys,memory_bytes},\
+         members[{id,grpc_addr,http_addr,state,primary,primary_partitions,redis_addr,hints,in_sync,clock_offset_ms,last_heard_ms,lag_ms,version,keys,memory_bytes}],keys,tombstones,digest,gc_watermark,term}"
     );
 }
 
-/// Whether a value is as a schema says, with all of its fields and no others.
+/// Whether `value` matches the JSON schema, with all required fields and no unknown ones.
 fn fits(schema: &Value, value: &Value, schemas: &Value) -> bool {
     if let Some(reference) = schema["$ref"].as_str() {
         return fits(&schemas[reference.rsplit('/').next().unwrap()], value, schemas);
@@ -444,7 +448,7 @@ fn fits(schema: &Value, value: &Value, schemas: &Value) -> bool {
 }
 
 #[test]
-fn answers_have_the_fields_that_the_description_says_and_no_others() {
+fn responses_match_openapi_schemas() {
     let first = node();
     let second = Setup::new().seed(first.grpc()).start_ready();
     super::ring::wait_joined([&first, &second]);
@@ -458,29 +462,29 @@ fn answers_have_the_fields_that_the_description_says_and_no_others() {
     let (key, nobody) = (json!({"key": "k"}), json!({"id": "0123456789abcdef"}));
     let written = json!({"key": "k", "value": "v"});
     let mut replies = vec![
-        ("Answer", client.call("POST", "/add", &written)),
-        ("Answer", client.call("POST", "/get", &key)),
-        ("Answer", client.call("DELETE", "/remove", &key)),
-        ("Answer", client.call("POST", "/get", &key)),
+        ("DataResponse", client.call("POST", "/add", &written)),
+        ("DataResponse", client.call("POST", "/get", &key)),
+        ("DataResponse", client.call("DELETE", "/remove", &key)),
+        ("DataResponse", client.call("POST", "/get", &key)),
         (
-            "Answer",
+            "DataResponse",
             client.call("POST", "/add", &json!({"key": "s", "value": "v", "ttl_ms": 60_000})),
         ),
         (
-            "Answer",
+            "DataResponse",
             client.call("POST", "/add", &json!({"key": "map", "member": "m", "value": "v"})),
         ),
-        ("Answer", client.call("POST", "/increment", &json!({"key": "map", "member": "n"}))),
+        ("DataResponse", client.call("POST", "/increment", &json!({"key": "map", "member": "n"}))),
         ("Members", client.call("POST", "/members", &json!({"key": "map"}))),
         ("Expiry", client.call("POST", "/expire", &json!({"key": "s", "ttl_ms": 90_000}))),
         ("Expiry", client.call("POST", "/expire", &json!({"key": "none", "ttl_ms": null}))),
         ("Keys", client.call("POST", "/keys", &json!({"limit": 1}))),
         ("Count", client.call("POST", "/count", &json!({}))),
         ("Usage", client.call("POST", "/usage", &json!({}))),
-        ("RedisAnswer", client.call("POST", "/redis", &json!({"commands": [["GET", "s"]]}))),
+        ("RedisResponse", client.call("POST", "/redis", &json!({"commands": [["GET", "s"]]}))),
         ("Copies", client.call("POST", "/copies", &key)),
         (
-            "Batch",
+            "BatchBody",
             client.call("POST", "/batch", &json!({"operations": [{"get": key}, {"add": written}]})),
         ),
         ("Error", client.call("POST", "/get", &written)),
@@ -507,7 +511,7 @@ fn answers_have_the_fields_that_the_description_says_and_no_others() {
 }
 
 #[test]
-fn a_node_that_never_joined_is_alive_but_not_ready() {
+fn unjoined_node_is_healthy_but_not_ready() {
     let node = Setup::new().args([format!("--seed-node=127.0.0.1:{}", free_port())]).start();
     let mut client = node.client();
     assert_eq!(client.ask("GET", "/healthz").status, 200);
@@ -519,19 +523,19 @@ fn a_node_that_never_joined_is_alive_but_not_ready() {
         let after: u64 = reply.header("retry-after").unwrap().parse().unwrap();
         assert!(after >= 1, "{after}");
     }
-    // What is wrong with a request does not depend on the node's state.
+    // A request is validated even if the node is not ready.
     client.call("POST", "/get", &json!({})).failed(400, "bad_request");
 }
 
 #[test]
-fn a_healthy_node_says_so() {
+fn healthy_node_passes_healthz_and_readyz() {
     let node = node();
     assert_eq!(node.client().ask("GET", "/healthz").status, 200);
     assert_eq!(node.client().ask("GET", "/readyz").status, 200);
 }
 
 #[test]
-fn the_metrics_count_what_happened() {
+fn metrics_count_requests_by_call_and_status() {
     let node = node();
     let mut client = node.client();
     client.add("k", "v").succeeded();
@@ -560,7 +564,7 @@ fn the_metrics_count_what_happened() {
         has("lally_requests_total{", &[&format!("\"{call}\""), &format!("\"{status}\""), "} 1"]);
     }
     has("lally_", &["_bucket{", "le=\"+Inf\""]);
-    has("lally_", &["members", "\"alive\""]);
+    has("lally_", &["peers", "\"alive\""]);
     has("lally_keys", &[" 1"]);
     has("lally_tombstones", &[" 1"]);
     has("lally_log_bytes", &[]);

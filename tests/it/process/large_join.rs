@@ -1,6 +1,6 @@
-//! A node joins that has much to fetch, and the member that it fetches it from is killed in the middle.
+//! A node joins a cluster with much data, and the peer that it copies from is killed midway.
 //!
-//! 20 MB by default; `make join` takes 200 MB.
+//! 20 MB by default; `make verify PARTS=join` takes 200 MB.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
@@ -10,20 +10,19 @@ use serde_json::json;
 
 use super::node::{Node, Setup};
 use super::ring::{self, wait_equal, wait_joined};
-use super::turn::Turn;
 use super::wait::{eventually, is};
 
 const MIB: usize = 1 << 20;
 
-/// Requests sent before the first answer is read.
+/// How many requests are pipelined.
 const AHEAD: usize = 100;
 
-/// Large values; for each, a hundred small ones.
+/// How many values of 1 MiB to write. Each comes with 100 small values.
 fn megabytes() -> usize {
     std::env::var("LALLY_TEST_JOIN_MB").map_or(20, |megabytes| megabytes.parse().unwrap())
 }
 
-/// Every value is of its key alone.
+/// A value of 1 MiB that is unique to `i`.
 fn large(i: usize) -> String {
     let pattern = format!("{i}-");
     let mut value = pattern.repeat(MIB / pattern.len());
@@ -47,20 +46,19 @@ fn load(node: &Node, megabytes: usize) {
 }
 
 #[test]
-#[ignore = "a campaign; run by make join"]
-fn a_large_join_survives_the_death_of_the_member_that_it_fetches_from() {
-    let _alone = Turn::alone();
+#[ignore = "a campaign; run by make verify PARTS=join"]
+fn large_join_survives_crash_of_source_node() {
     let megabytes = megabytes();
     let total = megabytes as u64 * 101;
-    let mut members = ring::start(2, &[]);
+    let mut nodes = ring::start(2, &[]);
     let began = Instant::now();
-    load(&members[0], megabytes);
-    wait_equal(&members);
+    load(&nodes[0], megabytes);
+    wait_equal(&nodes);
     eprintln!("{:6.1} s  {megabytes} MB written", began.elapsed().as_secs_f32());
-    // The first one that a newcomer asks is the one with the smallest id.
-    members.sort_by_key(|node| node.cluster()["node"]["id"].as_str().map(str::to_owned));
-    let survivor = members.pop().unwrap();
-    let mut donor = members.pop().unwrap();
+    // A joining node first asks the peer with the smallest id.
+    nodes.sort_by_key(|node| node.cluster()["node"]["id"].as_str().map(str::to_owned));
+    let survivor = nodes.pop().unwrap();
+    let mut donor = nodes.pop().unwrap();
 
     let began = Instant::now();
     let joined = Setup::new().seed(donor.grpc()).start();
@@ -75,7 +73,7 @@ fn a_large_join_survives_the_death_of_the_member_that_it_fetches_from() {
             }
         });
         eventually("it has some of the data", Duration::from_secs(60), || {
-            let keys = joined.holdings().1;
+            let keys = joined.holdings().keys;
             is(keys > total / 20, keys)
         });
         donor.kill9();
@@ -87,7 +85,7 @@ fn a_large_join_survives_the_death_of_the_member_that_it_fetches_from() {
     });
     eprintln!("{:6.1} s  joined", began.elapsed().as_secs_f32());
     let written = written.load(Ordering::Relaxed);
-    assert!(joined.holdings().1 >= total, "{:?}", joined.holdings());
+    assert!(joined.holdings().keys >= total, "{:?}", joined.holdings());
     wait_equal([&survivor, &joined]);
     let mut client = joined.client();
     for i in 0..megabytes {

@@ -1,9 +1,8 @@
-//! A log of a million keys: what its compaction does to writes beside it, and how long a node takes
-//! to come back from it, beside `redis-server` with the same data in the same run.
+//! Measures a log of a million keys: how compaction affects concurrent writes, and how long a restart takes
+//! compared with `redis-server` on the same data.
 //!
-//! By default there are few keys and no ratio is checked: what is checked then is that nothing is
-//! missing. `make large-log` takes 1,000,000 keys, a release build and `redis-server` if there is
-//! one, and writes a result.
+//! By default the test uses few keys and only checks that nothing is lost. `make verify PARTS=large-log` uses 1,000,000 keys,
+//! an optimized build and `redis-server` if installed. It also checks the latency ratio and writes a result.
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};
@@ -21,32 +20,31 @@ use serde_json::json;
 use super::super::fire::redis::Redis;
 use super::super::fire::server::{Outcome, Policy, Server};
 use super::node::{Node, Setup};
-use super::turn::Turn;
-use super::wait::PATIENCE;
+use super::wait::TIMEOUT;
 use crate::results;
 
-/// Requests sent before the first answer is read.
+/// How many requests are pipelined.
 const AHEAD: usize = 200;
 
 /// Connections that write while the log is compacted.
 const WRITERS: usize = 4;
 
-/// Writes of each connection that are watched before a compaction: some seconds of them.
+/// How many writes per connection are measured before a compaction. They take a few seconds.
 const CALM_WRITES: usize = 20_000;
 
-/// Measurements of each kind; the middle one counts.
+/// How often each measurement is repeated. The median counts.
 const ROUNDS: usize = 3;
 
 fn keys() -> usize {
     std::env::var("LALLY_TEST_LARGE_LOG").map_or(5_000, |keys| keys.parse().unwrap())
 }
 
-/// Sixteen bytes.
+/// The key with number `i`, 16 bytes long.
 fn key(i: usize) -> String {
     format!("key-{i:012}")
 }
 
-/// A hundred letters in no order: a file that is smaller is not so because they can be compressed.
+/// A value of 100 random letters, so that compression cannot explain a smaller file.
 fn value(i: usize) -> String {
     let mut random = StdRng::seed_from_u64(i as u64);
     (0..100).map(|_| char::from(random.random_range(b'a'..=b'z'))).collect()
@@ -76,7 +74,7 @@ fn bytes_below(dir: &Path) -> u64 {
     files.map(|at| if at.is_dir() { bytes_below(&at) } else { at.metadata().unwrap().len() }).sum()
 }
 
-/// The time from the start of a process to its readiness, in the middle of a few.
+/// The median of `times`.
 fn middle(mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
     times[times.len() / 2]
@@ -93,8 +91,8 @@ fn start_time(node: &mut Node) -> Duration {
     middle(times.collect())
 }
 
-/// Writes to keys that exist, as this writer of so many keys, until `phase` is over; the latencies of
-/// phase 0 and phase 1. `calm` is told how many writes there were in phase 0.
+/// Overwrites existing keys until `phase` reaches 2. Returns the latencies of phase 0 (before compaction) and
+/// phase 1 (during it). Calls `calm` with the number of writes so far after each write in phase 0.
 fn write_until_done(
     addr: SocketAddr,
     (writer, keys): (usize, usize),
@@ -107,7 +105,7 @@ fn write_until_done(
     loop {
         let began_in = phase.load(Ordering::Relaxed);
         let Some(latencies) = latencies.get_mut(usize::from(began_in)) else { return latencies };
-        // Far apart, so that they are of all parts of the store.
+        // A large stride spreads the keys over the whole store.
         turn = (turn + 7_919) % keys;
         let began = Instant::now();
         client.add(&key(turn), &value(turn)).succeeded();
@@ -142,11 +140,11 @@ fn compact_under_load(node: &Node, keys: usize, calm_writes: usize) -> Tail {
                 scope.spawn(move || write_until_done(addr, (n, keys), phase, calm))
             })
             .collect();
-        // Whatever a writer panics with is told when it is joined.
-        let is_calm = (0..WRITERS).all(|_| told.recv_timeout(PATIENCE).is_ok());
+        // A writer's panic is reported when it is joined.
+        let is_calm = (0..WRITERS).all(|_| told.recv_timeout(TIMEOUT).is_ok());
         phase.store(1, Ordering::Relaxed);
         let began = Instant::now();
-        let mut client = super::client::Client::with_patience(node.http(), 10 * PATIENCE);
+        let mut client = super::client::Client::with_timeout(node.http(), 10 * TIMEOUT);
         client.ask("POST", "/admin/compact").succeeded();
         let took = began.elapsed();
         phase.store(2, Ordering::Relaxed);
@@ -166,7 +164,7 @@ fn compact_under_load(node: &Node, keys: usize, calm_writes: usize) -> Tail {
     Tail { before: p99(&calm), during: p99(&busy), slowest, took, writes: busy.len() }
 }
 
-/// Loads the same into `redis-server`.
+/// Writes the same keys and values to `redis-server`.
 fn load_redis(redis: &Redis, keys: usize) {
     let mut stream = redis.connect();
     let all: Vec<usize> = (0..keys).collect();
@@ -193,7 +191,7 @@ fn redis_start_time(redis: &mut Redis) -> Duration {
     middle(times.collect())
 }
 
-/// The log of `redis-server` with the same keys, if it is installed.
+/// Measures log size and start time of `redis-server` with the same keys. `None` if it is not installed.
 fn redis_log(keys: usize) -> Option<Log> {
     Redis::version()?;
     let dir = tempfile::tempdir().unwrap();
@@ -206,16 +204,15 @@ fn redis_log(keys: usize) -> Option<Log> {
     Some(log)
 }
 
-/// Bytes of the log and seconds to come back from it: of what was written, and when compacted.
+/// The size of a log and the time to start from it. Index 0 is before compaction, index 1 after.
 struct Log {
     bytes: [u64; 2],
     start: [Duration; 2],
 }
 
 #[test]
-#[ignore = "a campaign; run by make large-log"]
-fn a_large_log_is_compacted_beside_writes_and_comes_back() {
-    let _alone = Turn::alone();
+#[ignore = "a campaign; run by make verify PARTS=large-log"]
+fn large_log_compacts_under_writes_and_survives_restart() {
     let keys = keys();
     let is_full_size = std::env::var_os("LALLY_TEST_LARGE_LOG").is_some();
     let mut node = Setup::new().start_ready();
@@ -252,7 +249,7 @@ impl Tail {
 
 fn report(keys: usize, tails: &[Tail], ours: &Log, theirs: Option<&Log>) -> String {
     let mut text = format!(
-        "# A log of {keys} keys, {}\n\nRevision {}, `make large-log`, {}, {} cores. \
+        "# A log of {keys} keys, {}\n\nRevision {}, `make verify PARTS=large-log`, {}, {} cores. \
          Keys of 16 bytes, values of 100 random letters.\n\n\
          ## Writes while it is compacted\n\n{WRITERS} connections that write one value after the \
          other, on the cores that the node has.\n\n\

@@ -29,7 +29,7 @@ fn layout(node: &Node) -> Value {
 
 /// Checks that each key has three copies, and that each node finds it.
 fn check_keys(nodes: &[Node]) {
-    assert_eq!(nodes.iter().map(|it| it.holdings().1).sum::<u64>(), 3 * KEYS);
+    assert_eq!(nodes.iter().map(|it| it.holdings().keys).sum::<u64>(), 3 * KEYS);
     for mut client in nodes.iter().map(Node::client) {
         for key in (0..KEYS).map(|it| it.to_string()) {
             assert_eq!(client.get(&key).value(), Some(key));
@@ -38,7 +38,7 @@ fn check_keys(nodes: &[Node]) {
 }
 
 #[test]
-fn an_operator_partitions_a_cluster_and_removes_a_node() {
+fn layout_command_partitions_cluster_and_removes_node() {
     let mut nodes = ring::start(4, &["--redis-port", "0"]);
     let (node, last) = (&nodes[1], nodes[3].http());
     for key in (0..KEYS).map(|it| it.to_string()) {
@@ -70,7 +70,7 @@ fn an_operator_partitions_a_cluster_and_removes_a_node() {
     let kept: Vec<_> = nodes[..3].iter().map(|it| it.grpc().to_string()).collect();
     lally(node, &format!("layout remove --except {} --wait", kept.join(",")), 0);
     says(&lally(node, &format!("layout remove {}", nodes[0].http()), 1), "conflict");
-    assert_eq!(nodes[3].holdings().1, 0);
+    assert_eq!(nodes[3].holdings().keys, 0);
     nodes[3].kill9();
     check_keys(&nodes[..3]);
 }

@@ -1,4 +1,4 @@
-//! Start, stop, and what a node says and leaves behind.
+//! Startup and shutdown: log lines, exit codes, and the files that a node leaves behind.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
@@ -10,13 +10,12 @@ use std::time::{Duration, Instant};
 
 use super::client::{Client, JSON, open};
 use super::node::{Setup, contents, file_with, free_port};
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is, look_until};
 
 const GRACE: Duration = Duration::from_secs(10);
 
 #[test]
-fn the_first_lines_of_the_log_say_each_once_what_runs_where() {
+fn startup_messages_are_logged_once_and_in_order() {
     let mut node = Setup::new().start_ready();
     for i in 0..7 {
         node.client().add(&format!("k{i}"), "v").succeeded();
@@ -59,7 +58,7 @@ fn the_first_lines_of_the_log_say_each_once_what_runs_where() {
 }
 
 #[test]
-fn a_second_process_on_the_data_directory_is_refused() {
+fn second_process_on_same_data_directory_is_rejected() {
     let node = Setup::new().start_ready();
     node.client().add("k", "v").succeeded();
     for args in [&[][..], &["--fresh"]] {
@@ -70,7 +69,7 @@ fn a_second_process_on_the_data_directory_is_refused() {
 }
 
 #[test]
-fn a_port_that_is_taken_ends_it_with_1_and_changes_no_data() {
+fn port_in_use_exits_with_1_and_changes_no_data() {
     let mut node = Setup::new().start_ready();
     for i in 0..20 {
         node.client().add(&format!("k{i}"), "needle-in-the-log").succeeded();
@@ -96,24 +95,24 @@ fn a_port_that_is_taken_ends_it_with_1_and_changes_no_data() {
 }
 
 #[test]
-fn a_data_directory_that_cannot_be_made_ends_it_with_1() {
+fn uncreatable_data_directory_exits_with_1() {
     let setup = Setup::new().args(["--data-dir", "a-file/data"]);
     fs::write(setup.dir().join("a-file"), "").unwrap();
     setup.run().refused(1, &["error", "a-file"]);
 }
 
 #[test]
-fn the_files_of_the_data_directory_are_for_the_owner_alone() {
+fn data_directory_has_mode_700() {
     let node = Setup::new().start_ready();
     node.client().add("k", "v").succeeded();
     let mode = fs::metadata(node.setup().data_dir()).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o700, "{mode:o}");
 }
 
-/// In a mount namespace of its own, the node has its log on a mount point.
+/// The node runs in its own mount namespace, where its log directory is a mount point.
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_log_that_is_a_mount_point_is_replaced_like_any_other() {
+fn fresh_and_replay_log_work_when_log_is_mount_point() {
     let bind = "mkdir -p disk lally-data/log && mount --bind disk lally-data/log";
     let unshare = ["unshare", "--mount", "sh", "-c"];
     let script = format!("{bind} && exec \"$0\" \"$@\"");
@@ -137,7 +136,7 @@ fn a_log_that_is_a_mount_point_is_replaced_like_any_other() {
 }
 
 #[test]
-fn a_node_that_listens_everywhere_is_reached_by_ipv4_and_ipv6() {
+fn wildcard_bind_accepts_ipv4_and_ipv6() {
     let everywhere = Setup::new().args(["--bind", "::", "--insecure"]);
     let node = everywhere.clone().start_ready();
     let port = node.http().port();
@@ -151,7 +150,7 @@ fn a_node_that_listens_everywhere_is_reached_by_ipv4_and_ipv6() {
 }
 
 #[test]
-fn both_signals_stop_an_idle_node_with_0_and_nothing_is_lost() {
+fn sigterm_and_sigint_exit_with_0_and_keep_data() {
     for signal in ["TERM", "INT"] {
         let mut node = Setup::new().start_ready();
         node.client().add("k", signal).succeeded();
@@ -166,7 +165,7 @@ fn both_signals_stop_an_idle_node_with_0_and_nothing_is_lost() {
 }
 
 #[test]
-fn a_node_that_still_looks_for_its_seed_stops_with_0() {
+fn sigterm_while_waiting_for_seed_exits_with_0() {
     let mut node = Setup::new().seed(format!("127.0.0.1:{}", free_port())).start();
     let asked = Instant::now();
     assert_eq!(node.terminate(), Some(0));
@@ -174,7 +173,7 @@ fn a_node_that_still_looks_for_its_seed_stops_with_0() {
 }
 
 #[test]
-fn a_node_that_still_reads_a_log_stops_with_0() {
+fn sigterm_during_log_replay_exits_with_0() {
     let setup = Setup::new().args(["--replay-log", "endless"]);
     // A pipe that nobody writes to: reading it does not end.
     let pipe = setup.dir().join("endless");
@@ -187,7 +186,7 @@ fn a_node_that_still_reads_a_log_stops_with_0() {
 }
 
 #[test]
-fn open_idle_connections_do_not_keep_a_node_from_stopping() {
+fn idle_connections_do_not_block_shutdown() {
     let mut node = Setup::new().start_ready();
     let mut kept_alive: Vec<_> = (0..5).map(|_| node.client()).collect();
     for client in &mut kept_alive {
@@ -201,8 +200,7 @@ fn open_idle_connections_do_not_keep_a_node_from_stopping() {
 }
 
 #[test]
-fn a_node_under_load_stops_with_0_and_keeps_every_acknowledged_write() {
-    let _alone = Turn::alone();
+fn sigterm_under_load_keeps_every_acknowledged_write() {
     let mut node = Setup::new().start_ready();
     let addr = node.http();
     let stop = AtomicBool::new(false);
@@ -232,7 +230,8 @@ fn a_node_under_load_stops_with_0_and_keeps_every_acknowledged_write() {
                 })
             })
             .collect();
-        thread::sleep(Duration::from_millis(300));
+        // A panic here would leave the writers running. The number of writes is checked below.
+        look_until(TIMEOUT, || is(node.holdings().keys > 100, "few keys")).ok();
         let asked = Instant::now();
         assert_eq!(node.terminate(), Some(0));
         assert!(asked.elapsed() < GRACE, "{:?}", asked.elapsed());
@@ -249,7 +248,7 @@ fn a_node_under_load_stops_with_0_and_keeps_every_acknowledged_write() {
 }
 
 #[test]
-fn a_second_signal_ends_it_at_once() {
+fn second_signal_exits_immediately() {
     let mut node = Setup::new().start_ready();
     // A request that will not end: half a body.
     let mut half = open(node.http()).unwrap();
@@ -258,7 +257,7 @@ fn a_second_signal_ends_it_at_once() {
     std::io::Write::write_all(&mut half, head.as_bytes()).unwrap();
     let said = node.log().len();
     node.signal("TERM");
-    eventually("the first signal was seen", PATIENCE, || {
+    eventually("the first signal was seen", TIMEOUT, || {
         is(node.has_ended() || node.log().len() > said, "nothing happened")
     });
     if !node.has_ended() {
@@ -270,7 +269,7 @@ fn a_second_signal_ends_it_at_once() {
 }
 
 #[test]
-fn a_log_that_is_damaged_in_the_middle_ends_it_with_65_and_the_place() {
+fn damaged_log_exits_with_65_and_reports_offset() {
     let mut node = Setup::new().start_ready();
     let mut client = node.client();
     for i in 0..400 {
@@ -294,7 +293,7 @@ fn a_log_that_is_damaged_in_the_middle_ends_it_with_65_and_the_place() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_and_everything_before_it_is_served() {
+fn torn_tail_is_truncated_and_earlier_records_are_served() {
     for torn in [1, 5, 17] {
         let mut node = Setup::new().start_ready();
         let mut client = node.client();
@@ -313,7 +312,7 @@ fn a_torn_tail_is_cut_and_everything_before_it_is_served() {
             assert_eq!(value, Some(format!("value-{i:04}-end")));
         }
         assert_eq!(client.get("key-99").value(), None);
-        // And the log goes on behind the cut.
+        // New writes are appended after the truncation point.
         client.add("after", "the cut").succeeded();
         node.kill9();
         node.restart();
@@ -348,7 +347,7 @@ fn values_are_never_logged() {
 }
 
 #[test]
-fn nothing_but_the_log_is_written_and_it_goes_to_stderr() {
+fn stderr_log_lines_start_with_timestamp_and_have_no_colors() {
     let node = Setup::new().start_ready();
     let first = node.log().lines().next().unwrap_or_default().to_owned();
     let (stamp, rest) = first.split_once(' ').unwrap();
@@ -358,19 +357,19 @@ fn nothing_but_the_log_is_written_and_it_goes_to_stderr() {
 }
 
 #[test]
-fn the_identity_of_a_node_outlives_its_process() {
+fn node_id_survives_restart() {
     let mut node = Setup::new().start_ready();
     let id = node.cluster()["node"]["id"].clone();
     node.kill9();
     node.restart();
     assert_eq!(node.cluster()["node"]["id"], id);
-    eventually("ready again", PATIENCE, || is(node.readiness().is_ok(), "not ready"));
+    eventually("ready again", TIMEOUT, || is(node.readiness().is_ok(), "not ready"));
 }
 
-/// The owner's node could not start on files that root has left there.
+/// Files created by root would keep the owner's node from starting.
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn root_does_not_write_into_the_data_directory_of_another_user() {
+fn root_refuses_data_directory_of_another_user() {
     let node = Setup::new().start_ready();
     let (setup, data_dir) = (node.setup().clone(), node.setup().data_dir());
     drop(node);
@@ -382,9 +381,9 @@ fn root_does_not_write_into_the_data_directory_of_another_user() {
     assert!(contents(&data_dir) == before);
 }
 
-/// Also once the directory itself has been opened to others, by a supervisor, say.
+/// The data stays private even if a supervisor opens the data directory to other users.
 #[test]
-fn files_and_directories_of_a_node_are_for_their_owner_only() {
+fn data_files_are_accessible_only_to_owner() {
     let mut node = Setup::new().start_ready();
     node.client().add("k", "v").succeeded();
     node.client().ask("POST", "/admin/compact").succeeded();

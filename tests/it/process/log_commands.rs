@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::node::{Node, Setup, contents, file_with};
 
-/// A stopped node with these many keys, `key-0` and so on, whose log is one segment.
+/// A stopped node with `keys` keys (`key-0`, `key-1`, ...) in a single log segment.
 pub(super) fn stopped_with(keys: usize) -> Node {
     let mut node = Setup::new().start_ready();
     let mut client = node.client();
@@ -21,7 +21,7 @@ pub(super) fn stopped_with(keys: usize) -> Node {
     node
 }
 
-/// Flips a bit of a value in the log: the file, and a byte of the damaged record.
+/// Flips a bit of `value` in the log. Returns the file and the offset of the changed byte.
 pub(super) fn damage(data_dir: &Path, value: &str) -> (PathBuf, usize) {
     let (log, at) = file_with(&data_dir.join("log"), value);
     let mut bytes = fs::read(&log).unwrap();
@@ -30,7 +30,7 @@ pub(super) fn damage(data_dir: &Path, value: &str) -> (PathBuf, usize) {
     (log, at)
 }
 
-/// The numbers that a text says behind these words.
+/// The numbers that follow each occurrence of `words` in `text`.
 pub(super) fn numbers_behind(text: &str, words: &str) -> Vec<usize> {
     let behind = text.split(words).skip(1);
     let digits = behind.map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next().unwrap());
@@ -42,7 +42,7 @@ fn lines(text: &str) -> Vec<Value> {
 }
 
 #[test]
-fn an_intact_log_is_checked_by_its_data_directory_its_directory_and_its_files() {
+fn log_check_accepts_data_directory_log_directory_or_file() {
     let node = stopped_with(30);
     let before = contents(&node.setup().data_dir());
     let (file, _) = file_with(&node.setup().data_dir(), "value-0003-end");
@@ -61,7 +61,7 @@ fn records(node: &Node) -> usize {
 }
 
 #[test]
-fn a_torn_tail_is_reported_and_is_no_damage() {
+fn torn_tail_is_reported_but_not_as_damage() {
     let node = stopped_with(5);
     let (file, _) = file_with(&node.setup().data_dir(), "value-0003-end");
     let end = fs::metadata(&file).unwrap().len();
@@ -78,7 +78,7 @@ fn a_torn_tail_is_reported_and_is_no_damage() {
 }
 
 #[test]
-fn damage_is_reported_with_its_place_and_what_is_behind_it_and_the_start_says_the_same() {
+fn check_dump_and_startup_report_same_damage_offset() {
     let node = stopped_with(100);
     let records = records(&node);
     let (file, at) = damage(&node.setup().data_dir(), "value-0040-end");
@@ -106,7 +106,7 @@ fn damage_is_reported_with_its_place_and_what_is_behind_it_and_the_start_says_th
     let keys: Vec<_> = printed.iter().filter_map(|line| line["key"].as_str()).collect();
     assert_eq!(keys, (0..40).map(|i| format!("key-{i}")).collect::<Vec<_>>());
     let now = contents(&node.setup().data_dir());
-    // The start counted itself in node.json.
+    // The failed start changed node.json, so compare only the log.
     let logs = |all: Vec<(PathBuf, Option<Vec<u8>>)>| {
         all.into_iter().filter(|(name, _)| name.starts_with("log")).collect::<Vec<_>>()
     };
@@ -114,7 +114,7 @@ fn damage_is_reported_with_its_place_and_what_is_behind_it_and_the_start_says_th
 }
 
 #[test]
-fn what_is_not_there_is_a_usage_error_and_what_is_no_log_is_not_taken_for_one() {
+fn log_commands_reject_missing_paths_and_non_log_files() {
     let setup = Setup::new();
     fs::create_dir(setup.dir().join("empty")).unwrap();
     fs::write(setup.dir().join("text"), "hello\n").unwrap();
@@ -127,9 +127,9 @@ fn what_is_not_there_is_a_usage_error_and_what_is_no_log_is_not_taken_for_one() 
     assert_eq!(fs::read_to_string(setup.dir().join("text")).unwrap(), "hello\n");
 }
 
-/// Writes go on, and compactions that replace the files, while the log is read.
+/// Writes and compactions continue while the log is read.
 #[test]
-fn the_log_of_a_running_node_is_intact_at_every_moment() {
+fn check_and_dump_succeed_during_writes_and_compactions() {
     let node = Setup::new().start_ready();
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -159,7 +159,7 @@ fn the_log_of_a_running_node_is_intact_at_every_moment() {
 }
 
 #[test]
-fn a_dump_says_everything_in_lines_of_json() {
+fn dump_prints_every_record_as_json_line() {
     let mut node = Setup::new().start_ready();
     let mut client = node.client();
     let stamped = client.add("a \"b\"\n", "1\u{0}\t🦀").succeeded().timestamp();
@@ -183,7 +183,7 @@ fn a_dump_says_everything_in_lines_of_json() {
 }
 
 #[test]
-fn a_reader_who_has_seen_enough_ends_a_dump_quietly() {
+fn dump_exits_quietly_on_broken_pipe() {
     let node = stopped_with(2_000);
     // The code of the command itself, not that of the pipe.
     let script = "{ \"$0\" \"$@\"; echo \"code $?\" >&2; } | head -n 1";
@@ -193,7 +193,7 @@ fn a_reader_who_has_seen_enough_ends_a_dump_quietly() {
 }
 
 #[test]
-fn a_snapshot_is_checked_and_dumped_like_the_rest() {
+fn check_and_dump_read_snapshots() {
     let mut node = Setup::new().start_ready();
     let mut client = node.client();
     for i in 0..20 {
@@ -210,7 +210,7 @@ fn a_snapshot_is_checked_and_dumped_like_the_rest() {
     let written = printed.iter().filter(|line| line["kind"] == "write");
     let keys: Vec<_> = written.map(|line| line["key"].as_str().unwrap()).collect();
     assert_eq!(keys, ["same", "after"]);
-    // A snapshot without the segment behind it is none that a node would start on.
+    // A node would not start on a snapshot whose following segment is missing.
     let log = node.setup().data_dir().join("log");
     fs::remove_file(log.join("0000000000000002.log")).unwrap();
     let checked = node.setup().run_command(["log", "check", "lally-data"]);

@@ -1,4 +1,4 @@
-//! `lally log import`: records into the log of a node that does not run.
+//! `lally log import`: adds records to the log of a stopped node.
 
 use std::fs;
 
@@ -38,9 +38,9 @@ fn dump(setup: &Setup, path: &str) -> String {
     dumped.stdout
 }
 
-/// Records of every kind and of awkward texts come out of an empty directory as they went in.
+/// Imports records of every kind, with awkward strings, into an empty directory.
 #[test]
-fn what_was_dumped_and_imported_is_dumped_again_to_the_byte() {
+fn dump_and_import_round_trip_byte_for_byte() {
     let mut node = Setup::new().start_ready();
     let mut client = node.client();
     for (key, value) in [("a \"b\"\n", "\u{0}\t\\"), ("🦀", ""), ("k", "old"), ("k", "new")] {
@@ -52,9 +52,9 @@ fn what_was_dumped_and_imported_is_dumped_again_to_the_byte() {
     let setup = node.setup();
     let before = "2026-01-31T12:00:00.000000001Z";
     let others = [
-        line(&json!({"kind": "horizon", "timestamp": before})),
+        line(&json!({"kind": "gc_watermark", "timestamp": before})),
         line(&json!({"kind": "expunged", "key": "k", "timestamp": before, "node": NODE})),
-        write("older than the horizon", "v", "2025-01-31T12:00:00.1Z"),
+        write("older than the GC watermark", "v", "2025-01-31T12:00:00.1Z"),
     ];
     // As a dump has them: fields in its order, and all nine digits.
     let others = others.concat();
@@ -77,7 +77,7 @@ fn what_was_dumped_and_imported_is_dumped_again_to_the_byte() {
 }
 
 #[test]
-fn a_node_starts_on_what_was_imported_into_an_empty_directory() {
+fn node_starts_on_log_imported_into_empty_directory() {
     let node = stopped_with(20);
     let lines = dump(node.setup(), "lally-data");
     let other = Setup::new();
@@ -97,7 +97,7 @@ fn a_node_starts_on_what_was_imported_into_an_empty_directory() {
 }
 
 #[test]
-fn an_import_is_a_merge() {
+fn import_merges_with_existing_records_by_version() {
     let mut node = stopped_with(3);
     let long_ago = "2020-01-01T00:00:00.000000000Z";
     let lines = [
@@ -125,7 +125,7 @@ fn an_import_is_a_merge() {
     }
     let reply = client.get("elsewhere").succeeded();
     assert_eq!(reply.timestamp(), long_ago);
-    // It is appended to as before.
+    // The log still accepts appends.
     client.add("elsewhere", "now").succeeded();
     node.kill9();
     assert_eq!(node.setup().run_command(["log", "check", "lally-data"]).code, Some(0));
@@ -135,7 +135,7 @@ fn an_import_is_a_merge() {
 }
 
 #[test]
-fn of_lines_with_a_mistake_nothing_is_imported() {
+fn one_invalid_line_aborts_whole_import() {
     let node = stopped_with(3);
     let before = contents(&node.setup().data_dir());
     let good = write("k", "v", "2020-01-01T00:00:00Z");
@@ -163,7 +163,7 @@ fn of_lines_with_a_mistake_nothing_is_imported() {
 }
 
 #[test]
-fn nothing_is_imported_into_a_damaged_log_and_a_torn_tail_is_cut_as_a_start_does() {
+fn import_rejects_damaged_log_and_truncates_torn_tail() {
     let node = stopped_with(30);
     let good = write("k", "v", "2020-01-01T00:00:00Z");
     let data_dir = node.setup().data_dir();
@@ -181,9 +181,9 @@ fn nothing_is_imported_into_a_damaged_log_and_a_torn_tail_is_cut_as_a_start_does
     assert!(dump(node.setup(), "lally-data").contains("\"value-0009-end\""));
 }
 
-/// Its tombstone is forgotten: nothing but the horizon says that it was there.
+/// The key's tombstone may have been garbage collected, so only the GC watermark prevents its resurrection.
 #[tokio::test]
-async fn what_is_not_newer_than_the_horizon_stays_away() {
+async fn import_skips_records_not_newer_than_gc_watermark() {
     let mut node = stopped_with(3);
     let setup = node.setup().clone();
     let metadata = fs::read_to_string(setup.data_dir().join("node.json")).unwrap();
@@ -192,23 +192,23 @@ async fn what_is_not_newer_than_the_horizon_stays_away() {
     let options = AofOptions::new(&setup.data_dir().join("log"), "lally", id);
     let log = FileAof::open(options).unwrap();
     log.replay(Box::new(drop)).await.unwrap();
-    let horizon = Timestamp::from_nanos(1_600_000_000_000_000_000);
-    log.append(&[LogRecord::Horizon(horizon)]).await.unwrap();
+    let gc_watermark = Timestamp::from_nanos(1_600_000_000_000_000_000);
+    log.append(&[LogRecord::GcWatermark(gc_watermark)]).await.unwrap();
     log.close().await.unwrap();
     drop(log);
     let lines = [
         write("removed and forgotten", "v", "2020-09-13T12:26:40Z"),
         write("newer", "v", "2020-09-13T12:26:40.000000001Z"),
-        line(&json!({"kind": "horizon", "timestamp": "2021-01-01T00:00:00Z"})),
+        line(&json!({"kind": "gc_watermark", "timestamp": "2021-01-01T00:00:00Z"})),
     ];
     let imported = import(&setup, &lines.concat());
     assert_eq!(imported.code, Some(0), "{imported:?}");
     assert!(imported.stdout.starts_with("1 records imported"), "{imported:?}");
     assert!(
-        imported.stdout.contains("\n1 records skipped: not newer than the horizon"),
+        imported.stdout.contains("\n1 records skipped: not newer than the GC watermark"),
         "{imported:?}"
     );
-    assert!(imported.stdout.contains("\n1 horizons skipped"), "{imported:?}");
+    assert!(imported.stdout.contains("\n1 GC watermarks skipped"), "{imported:?}");
     node.restart();
     node.wait_ready();
     assert_eq!(node.client().get("removed and forgotten").value(), None);
@@ -216,7 +216,7 @@ async fn what_is_not_newer_than_the_horizon_stays_away() {
 }
 
 #[test]
-fn what_is_imported_into_a_member_reaches_the_others() {
+fn imported_records_replicate_to_peers() {
     let mut nodes = ring::start(2, &[]);
     nodes[0].client().add_to("k", "v", 2).succeeded();
     assert_eq!(nodes[1].terminate(), Some(0));
@@ -228,9 +228,9 @@ fn what_is_imported_into_a_member_reaches_the_others() {
     wait_equal(&nodes);
 }
 
-/// With nothing but imported records it must not pass for the member that it was.
+/// A node that holds only imported records must not count as a replica with all of its old data.
 #[test]
-fn an_import_does_not_make_up_for_a_lost_log() {
+fn node_that_lost_its_log_stays_not_ready_after_import() {
     let mut nodes: Vec<Node> = ring::start(2, &[]);
     nodes[0].client().add_to("k", "v", 2).succeeded();
     nodes[1].kill9();
@@ -247,7 +247,7 @@ fn an_import_does_not_make_up_for_a_lost_log() {
 }
 
 #[test]
-fn a_flush_is_only_imported_into_a_new_node() {
+fn flush_record_is_imported_only_into_new_node() {
     let (setup, flush) = (Setup::new(), tombstone("\0lally\0flush/0", "2026-01-02T00:00:00Z"));
     fs::create_dir(setup.data_dir()).unwrap();
     assert_eq!(import(&setup, &flush).code, Some(0));

@@ -1,7 +1,7 @@
-//! Logs that no node starts on: each ends it with 65, the file and the offset, and is left as it is.
+//! Logs that a node refuses to start on. It exits with 65, names the file and offset, and changes nothing.
 //!
-//! What is changed here has right checksums, as if another program had written it: what is found by
-//! its checksums alone is in `contracts::log_damage` and `contracts::log_sweep`.
+//! The modified logs have valid checksums, as if another program had written them. Damage that checksums alone
+//! detect is tested in `contracts::log_damage` and `contracts::log_sweep`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,20 +20,20 @@ fn segment(node: &Node) -> PathBuf {
     file_with(&node.setup().data_dir().join("log"), "value-0000-end").0
 }
 
-/// Gives the header of a file its checksum.
+/// Recomputes the checksum of the file header.
 fn seal(bytes: &mut [u8], header_bytes: usize) {
     let crc = crc32c::crc32c(&bytes[..header_bytes - 4]);
     bytes[header_bytes - 4..header_bytes].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Gives the head of the record at this place its checksum.
+/// Recomputes the checksum of the record header at offset `at`.
 fn seal_head(bytes: &mut [u8], at: usize) {
     let salted = crc32c::crc32c(&bytes[SALT_AT..SALT_AT + 8]);
     let crc = crc32c::crc32c_append(salted, &bytes[at..at + HEAD_BYTES - 4]);
     bytes[at + HEAD_BYTES - 4..at + HEAD_BYTES].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Where the records begin.
+/// The start offsets of all records in a segment.
 fn records(bytes: &[u8]) -> Vec<usize> {
     let (mut at, mut found) = (HEADER_BYTES, Vec::new());
     while at < bytes.len() {
@@ -44,7 +44,7 @@ fn records(bytes: &[u8]) -> Vec<usize> {
     found
 }
 
-/// Starts the node on a changed log, and checks it: both must refuse it at the same place.
+/// Asserts that both startup and `lally log check` reject the log at `offset` of `file`.
 fn refused_at(node: &Node, file: &Path, offset: usize, says: &[&str]) -> Finished {
     let log = node.setup().data_dir().join("log");
     let before = contents(&log);
@@ -68,7 +68,7 @@ fn change(node: &Node, change: impl FnOnce(&mut Vec<u8>)) -> PathBuf {
 }
 
 #[test]
-fn a_log_of_a_later_version_is_refused_and_not_repaired() {
+fn log_with_newer_format_version_is_rejected_and_not_repaired() {
     let node = stopped_with(5);
     let file = change(&node, |bytes| {
         bytes[8..10].copy_from_slice(&2_u16.to_le_bytes());
@@ -80,7 +80,7 @@ fn a_log_of_a_later_version_is_refused_and_not_repaired() {
 }
 
 #[test]
-fn a_log_of_another_cluster_is_refused_and_not_repaired() {
+fn log_of_another_cluster_is_rejected_and_not_repaired() {
     let node = stopped_with(5);
     let file = change(&node, |bytes| {
         bytes[44..44 + CLUSTER.len()].copy_from_slice(b"other");
@@ -92,7 +92,7 @@ fn a_log_of_another_cluster_is_refused_and_not_repaired() {
 }
 
 #[test]
-fn a_log_of_another_node_is_refused_by_both_ids_and_not_repaired() {
+fn log_of_another_node_is_rejected_naming_both_ids() {
     let (node, other) = (stopped_with(5), stopped_with(5));
     let id = |node: &Node| {
         let bytes = fs::read(segment(node)).unwrap();
@@ -105,13 +105,13 @@ fn a_log_of_another_node_is_refused_by_both_ids_and_not_repaired() {
     refused_at(&node, &file, 0, &[&ids[0], &ids[1]]);
     let repaired = node.setup().run_command(["log", "repair", "lally-data"]);
     repaired.refused(65, &[&ids[1]]);
-    // Taking it over is what `--replay-log` is for.
+    // `--replay-log` can adopt the log of another node.
     let taken = node.setup().clone().args(["--replay-log", "lally-data/log"]).start_ready();
     assert_eq!(taken.client().get("key-3").value().as_deref(), Some("value-0003-end"));
 }
 
 #[test]
-fn a_log_whose_node_was_forgotten_is_refused() {
+fn log_without_node_metadata_is_rejected() {
     let node = stopped_with(5);
     fs::remove_file(node.setup().data_dir().join("node.json")).unwrap();
     let before = contents(&node.setup().data_dir());
@@ -120,14 +120,14 @@ fn a_log_whose_node_was_forgotten_is_refused() {
 }
 
 #[test]
-fn a_bad_header_checksum_is_refused() {
+fn bad_header_checksum_is_rejected() {
     let node = stopped_with(5);
     let file = change(&node, |bytes| bytes[HEADER_BYTES - 1] ^= 1);
     refused_at(&node, &file, 0, &["does not match its checksum"]);
 }
 
 #[test]
-fn a_header_that_is_cut_off_is_refused() {
+fn truncated_header_is_rejected() {
     let node = stopped_with(5);
     for length in [0, 7, 8, 11, HEADER_BYTES - 1] {
         let file = segment_by_name(&node);
@@ -143,7 +143,7 @@ fn segment_by_name(node: &Node) -> PathBuf {
 }
 
 #[test]
-fn a_bad_length_is_refused_whatever_its_checksum() {
+fn bad_record_length_is_rejected_even_with_valid_checksum() {
     for (length, sealed) in [
         (0_u32, true),
         (1, true),
@@ -166,7 +166,7 @@ fn a_bad_length_is_refused_whatever_its_checksum() {
 }
 
 #[test]
-fn a_wrong_sequence_is_refused() {
+fn wrong_sequence_number_is_rejected() {
     for sequence in [0_u64, 1, 4, u64::MAX] {
         let node = stopped_with(5);
         let mut at = 0;
@@ -181,7 +181,7 @@ fn a_wrong_sequence_is_refused() {
 }
 
 #[test]
-fn an_unknown_kind_is_refused() {
+fn unknown_record_kind_is_rejected() {
     let node = stopped_with(5);
     let mut at = 0;
     let file = change(&node, |bytes| {
@@ -193,7 +193,7 @@ fn an_unknown_kind_is_refused() {
 }
 
 #[test]
-fn a_segment_that_is_missing_is_refused() {
+fn missing_log_file_is_rejected() {
     let mut node = Setup::new().start_ready();
     let mut client = node.client();
     client.add("k", "value-0000-end").succeeded();

@@ -1,4 +1,4 @@
-//! What becomes of a damaged log: `lally log repair`, and starts with `--recover-from-peers`.
+//! Recovering from a damaged log, with `lally log repair` or by starting with `--recover-from-peers`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ fn aside(data_dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_repaired_log_has_every_intact_record_and_the_original_is_kept() {
+fn repair_keeps_intact_records_and_original_log() {
     let mut node = stopped_with(200);
     let data_dir = node.setup().data_dir();
     let (log, _) = damage(&data_dir, "value-0050-end");
@@ -43,7 +43,7 @@ fn a_repaired_log_has_every_intact_record_and_the_original_is_kept() {
 }
 
 #[test]
-fn nothing_is_repaired_where_nothing_is_damaged() {
+fn repair_leaves_intact_log_unchanged() {
     let node = stopped_with(5);
     let before = contents(&node.setup().data_dir());
     for path in ["lally-data", "lally-data/log"] {
@@ -55,7 +55,7 @@ fn nothing_is_repaired_where_nothing_is_damaged() {
 }
 
 #[test]
-fn a_log_in_use_is_not_repaired_nor_imported_into() {
+fn repair_and_import_reject_log_in_use() {
     let node = Setup::new().start_ready();
     node.client().add("k", "v").succeeded();
     fs::write(node.setup().dir().join("nothing.jsonl"), "").unwrap();
@@ -68,7 +68,7 @@ fn a_log_in_use_is_not_repaired_nor_imported_into() {
 }
 
 #[test]
-fn one_file_of_the_log_of_a_node_is_not_repaired_alone() {
+fn repair_rejects_single_file_of_node_log() {
     let node = stopped_with(30);
     let (log, _) = damage(&node.setup().data_dir(), "value-0010-end");
     let refused = node.setup().run_command(["log", "repair", log.to_str().unwrap()]);
@@ -77,7 +77,7 @@ fn one_file_of_the_log_of_a_node_is_not_repaired_alone() {
 }
 
 #[test]
-fn a_copy_is_repaired_where_it_is_and_a_node_starts_on_it() {
+fn copied_log_is_repaired_in_place_and_can_be_replayed() {
     for as_file in [false, true] {
         let mut node = stopped_with(30);
         let (log, _) = damage(&node.setup().data_dir(), "value-0010-end");
@@ -103,7 +103,7 @@ fn a_copy_is_repaired_where_it_is_and_a_node_starts_on_it() {
 }
 
 #[test]
-fn a_damaged_header_takes_no_records_with_it() {
+fn repair_keeps_records_after_damaged_header() {
     let node = stopped_with(30);
     let (log, _) = damage(&node.setup().data_dir(), "value-0010-end");
     let mut bytes = fs::read(&log).unwrap();
@@ -116,9 +116,9 @@ fn a_damaged_header_takes_no_records_with_it() {
     assert_eq!(dumped.stdout.matches("\"kind\":\"write\"").count(), 29, "{}", dumped.stdout);
 }
 
-/// Nor if the records that it lost are held by nobody who answers.
+/// The node stays not ready while no peer that holds its lost records is reachable.
 #[test]
-fn a_repaired_member_does_not_count_before_it_has_what_the_others_have() {
+fn repaired_node_is_not_ready_until_resynced() {
     let mut nodes = ring::start(2, &[]);
     for i in 0..20 {
         nodes[0].client().add_to(&format!("key-{i}"), &format!("value-{i:04}-end"), 2).succeeded();
@@ -131,7 +131,7 @@ fn a_repaired_member_does_not_count_before_it_has_what_the_others_have() {
     assert_eq!(repaired.code, Some(0), "{repaired:?}");
     assert!(repaired.stdout.contains("rejoins its cluster"), "{repaired:?}");
     for _ in 0..2 {
-        // Not the second time either.
+        // A second restart does not make it ready either.
         nodes[1].restart();
         nodes[1].client().get("key-10").failed(503, "not_ready");
         nodes[1].client().get("key-11").failed(503, "not_ready");
@@ -145,7 +145,7 @@ fn a_repaired_member_does_not_count_before_it_has_what_the_others_have() {
 }
 
 #[test]
-fn a_damaged_member_recovers_from_its_peers_and_an_intact_one_changes_nothing() {
+fn recover_from_peers_replaces_only_damaged_log() {
     let mut nodes = ring::start(2, &[]);
     for i in 0..20 {
         nodes[0].client().add_to(&format!("key-{i}"), &format!("value-{i:04}-end"), 2).succeeded();
@@ -161,17 +161,16 @@ fn a_damaged_member_recovers_from_its_peers_and_an_intact_one_changes_nothing() 
     let damaged = fs::read(&log).unwrap();
     nodes[1].restart();
     wait_joined(&nodes);
-    nodes[1].wait_for_log(&["recovering from the other members", "at byte offset"]);
+    nodes[1].wait_for_log(&["recovering from the other nodes", "at byte offset"]);
     wait_value(&nodes[1], "key-10", Some("value-0010-end"));
     wait_equal(&nodes);
     let [original] = &aside(&data_dir)[..] else { panic!("{:?}", aside(&data_dir)) };
     assert!(fs::read(original.join(log.file_name().unwrap())).unwrap() == damaged);
 }
 
-/// Nobody has all of it any more, and each has what the others lost: a bad release, or a power cut of the whole
-/// room.
+/// No node has all data, but each has what the others lost, as after a bad release or a site-wide power cut.
 #[test]
-fn members_that_are_all_damaged_recover_from_each_other() {
+fn nodes_with_damaged_logs_recover_from_each_other() {
     let mut nodes = ring::start(2, &["--recover-from-peers"]);
     for i in 0..20 {
         nodes[0].client().add_to(&format!("key-{i}"), &format!("value-{i:04}-end"), 2).succeeded();
@@ -180,7 +179,7 @@ fn members_that_are_all_damaged_recover_from_each_other() {
     for (node, lost) in nodes.iter().zip(["value-0003-end", "value-0010-end"]) {
         damage(&node.setup().data_dir(), lost);
     }
-    // Each is a seed of the other: so whoever is started first waits for the other one.
+    // Each node is the other's seed, so the first one to start waits for the second.
     let seeds = [nodes[1].grpc(), nodes[0].grpc()];
     for (node, seed) in nodes.iter_mut().zip(seeds) {
         node.restart_as(|setup| setup.seed(seed));
@@ -192,9 +191,9 @@ fn members_that_are_all_damaged_recover_from_each_other() {
     }
 }
 
-/// The log of a node is its log also where a link leads to it: on another disk, say.
+/// The log directory may be a symbolic link, for example to another disk.
 #[test]
-fn a_log_behind_a_link_is_the_log_of_its_node() {
+fn repair_recognizes_node_log_behind_symlink() {
     let mut node = stopped_with(30);
     damage(&node.setup().data_dir(), "value-0010-end");
     let log = node.setup().data_dir().join("log");
@@ -211,7 +210,7 @@ fn a_log_behind_a_link_is_the_log_of_its_node() {
 }
 
 #[test]
-fn a_snapshot_without_the_segment_behind_it_is_repaired() {
+fn repair_fixes_snapshot_with_missing_segment() {
     let mut node = stopped_with(30);
     node.restart();
     node.wait_ready();
@@ -232,7 +231,7 @@ fn a_snapshot_without_the_segment_behind_it_is_repaired() {
 }
 
 #[test]
-fn a_damaged_member_that_recovers_does_not_count_before_it_has_the_data() {
+fn recovering_node_is_not_ready_until_resynced() {
     let mut nodes = ring::start(2, &[]);
     nodes[0].client().add_to("key", "value-0010-end", 2).succeeded();
     nodes[0].client().add_to("key-2", "v", 2).succeeded();
@@ -247,14 +246,14 @@ fn a_damaged_member_that_recovers_does_not_count_before_it_has_the_data() {
 }
 
 #[test]
-fn nobody_to_recover_from_is_a_refusal_that_touches_nothing() {
+fn recover_from_peers_without_peers_fails_and_changes_nothing() {
     let node = stopped_with(30);
     damage(&node.setup().data_dir(), "value-0010-end");
     let before = contents(&node.setup().data_dir());
     let refused = node.setup().clone().args(["--recover-from-peers"]).run();
     refused.refused(2, &["recover_from_peers", "--seed-node", "at byte offset", "lally log check"]);
     assert!(contents(&node.setup().data_dir()) == before);
-    // Where nothing is damaged, nobody is needed.
+    // With an intact log, no peer is needed.
     let alone = Setup::new().args(["--recover-from-peers"]).start_ready();
     alone.client().add("k", "v").succeeded();
 }

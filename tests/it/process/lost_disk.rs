@@ -1,11 +1,11 @@
-//! A log that is deleted, or moved away, while its node runs, or whose volume is read-only by then: the node
-//! notices without a write, takes no more, and ends with an error, so that a supervisor starts it again.
+//! The log is deleted, moved, or turns read-only while the node runs. The node notices even without writes,
+//! rejects further writes, and exits with an error so that a supervisor restarts it.
 
 use std::fs;
 use std::path::Path;
 
 use super::node::{Node, Setup};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 use crate::small_disk::SmallDisk;
 
 /// A node with some data; it has been idle for long enough to have synced that.
@@ -15,9 +15,9 @@ fn idle_node() -> Node {
     node
 }
 
-/// The node may create a file in it meanwhile.
+/// Deletes `dir`. Retries, because the node may create a file in it meanwhile.
 fn remove_all(dir: &Path) {
-    eventually("the directory is removed", PATIENCE, || {
+    eventually("the directory is removed", TIMEOUT, || {
         fs::remove_dir_all(dir).map_err(|error| error.to_string())
     });
 }
@@ -28,7 +28,7 @@ fn ended_for_its_log(node: Node, reason: &str) {
 }
 
 #[test]
-fn a_node_whose_log_is_deleted_or_moved_away_ends_with_an_error_although_nobody_writes() {
+fn idle_node_exits_with_error_when_log_is_deleted_or_moved() {
     let harms: [fn(&Path); 4] = [
         |data| fs::remove_file(data.join("log/0000000000000001.log")).unwrap(),
         |data| remove_all(&data.join("log")),
@@ -45,7 +45,7 @@ fn a_node_whose_log_is_deleted_or_moved_away_ends_with_an_error_although_nobody_
 }
 
 #[test]
-fn nothing_is_acknowledged_after_it_was_noticed_that_the_log_is_gone() {
+fn no_write_is_acknowledged_after_log_loss_is_detected() {
     let node = idle_node();
     remove_all(&node.setup().data_dir());
     let mut client = node.client();
@@ -54,7 +54,7 @@ fn nothing_is_acknowledged_after_it_was_noticed_that_the_log_is_gone() {
         let reply = client.try_send("POST", "/add", &[("content-type", "application/json")], body);
         reply.is_ok_and(|reply| reply.status == 200)
     };
-    eventually("a write is refused", PATIENCE, || is(!is_taken(&mut client), "taken"));
+    eventually("a write is refused", TIMEOUT, || is(!is_taken(&mut client), "taken"));
     for _ in 0..10 {
         assert!(!is_taken(&mut client));
     }
@@ -62,7 +62,7 @@ fn nothing_is_acknowledged_after_it_was_noticed_that_the_log_is_gone() {
 }
 
 #[test]
-fn a_stop_does_not_hide_that_the_log_is_gone() {
+fn shutdown_exits_with_1_if_log_is_gone() {
     let mut node = idle_node();
     fs::remove_dir_all(node.setup().data_dir().join("log")).unwrap();
     assert_eq!(node.terminate(), Some(1));
@@ -70,7 +70,7 @@ fn a_stop_does_not_hide_that_the_log_is_gone() {
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_node_whose_volume_turns_read_only_ends_with_an_error_although_nobody_writes() {
+fn idle_node_exits_with_error_when_volume_turns_read_only() {
     let setup = Setup::new();
     let disk = SmallDisk::mount(&setup.data_dir(), 8 << 20);
     let node = setup.start_ready();

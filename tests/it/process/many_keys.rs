@@ -13,7 +13,7 @@ use super::node::{Node, Setup};
 use super::redis::{REDIS, address};
 use super::redis_client::{Redis, Reply};
 use super::ring::{self, wait_equal, wait_joined};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 use crate::results;
 
 fn page(node: &Node, body: &Value) -> (Vec<String>, Value) {
@@ -39,7 +39,7 @@ fn fill(redis: &mut Redis, prefix: &str, count: usize) {
 }
 
 #[test]
-fn a_small_database_is_listed_in_one_page_without_a_cursor() {
+fn small_database_is_listed_in_one_page() {
     let node = Setup::new().args(REDIS).start_ready();
     let mut redis = Redis::connect(address(&node));
     assert_eq!(page(&node, &json!({})), (Vec::new(), Value::Null));
@@ -67,7 +67,7 @@ fn a_small_database_is_listed_in_one_page_without_a_cursor() {
 }
 
 #[test]
-fn a_page_of_a_large_database_ends_when_its_budget_of_work_is_used_up() {
+fn listing_page_ends_when_work_budget_is_exhausted() {
     let node = Setup::new().args(REDIS).args(["--request-timeout", "10s"]).start_ready();
     let mut redis = Redis::connect(address(&node));
     fill(&mut redis, "k", 60_000);
@@ -89,7 +89,7 @@ fn counted(node: &Node) -> Vec<String> {
 }
 
 #[test]
-fn commands_that_succeed_on_every_type_of_data_count_as_successes_only() {
+fn successful_commands_count_only_as_successes_in_metrics() {
     let node = Setup::new().args(REDIS).start_ready();
     let mut redis = Redis::connect(address(&node));
     for command in ["SET empty ", "INCR n", "HSET map f v", "SADD set a", "ZADD sorted 1.5 a"] {
@@ -118,7 +118,7 @@ fn commands_that_succeed_on_every_type_of_data_count_as_successes_only() {
 }
 
 #[test]
-fn a_batch_counts_as_partial_if_it_misses_a_quorum_and_as_an_error_if_memory_is_full() {
+fn batch_metrics_count_missed_quorum_and_full_memory() {
     let node = Setup::new().args(["--max-memory", "1MiB"]).start_ready();
     let add = |key: &str| json!({ "add": { "key": key, "value": "v".repeat(600_000) } });
     for (operations, label) in [
@@ -134,7 +134,7 @@ fn a_batch_counts_as_partial_if_it_misses_a_quorum_and_as_an_error_if_memory_is_
 }
 
 #[test]
-fn a_listing_continues_at_another_node_and_after_a_restart() {
+fn listing_cursor_works_across_nodes_and_restarts() {
     let mut nodes = ring::start(2, &[]);
     let operations: Vec<_> = (0..900)
         .map(|number| json!({ "add": { "key": format!("user:{number}"), "value": "v" } }))
@@ -166,7 +166,7 @@ fn a_listing_continues_at_another_node_and_after_a_restart() {
 }
 
 #[test]
-fn a_batch_keeps_the_order_of_operations_on_a_key_and_says_what_came_of_each() {
+fn batch_keeps_order_per_key_and_reports_each_result() {
     let node = Setup::new().args(["--max-value-bytes", "100"]).start_ready();
     let value = |operation: &Value| operation["value"].clone();
     let batch = json!({ "operations": [
@@ -184,7 +184,7 @@ fn a_batch_keeps_the_order_of_operations_on_a_key_and_says_what_came_of_each() {
     let expected = json!(["1", "1", "2", null, "2", "2", null]);
     assert_eq!(json!(values), expected, "{answer}");
     assert_eq!(results[4]["expires"], Value::Null);
-    // What is refused does not keep the rest from happening.
+    // A rejected operation does not stop the others.
     let mixed = json!({ "operations": [
         { "add": { "key": "long", "value": "v".repeat(101) } },
         { "add": { "key": "short", "value": "v" } },
@@ -199,7 +199,7 @@ fn a_batch_keeps_the_order_of_operations_on_a_key_and_says_what_came_of_each() {
     assert_eq!(node.client().get("short").value().as_deref(), Some("v"));
 }
 
-/// Files of this machine that are no text, as lines for an import.
+/// Up to `count` binary files from this machine, as JSON lines for an import.
 fn binary_files(count: usize) -> Vec<String> {
     let mut folders: Vec<_> = ["/usr/share", "/usr/lib"].map(PathBuf::from).into();
     let mut lines = Vec::new();
@@ -225,7 +225,7 @@ fn binary_files(count: usize) -> Vec<String> {
 }
 
 #[test]
-fn what_is_exported_from_one_node_is_what_was_imported_through_others_one_of_which_died() {
+fn export_matches_import_despite_node_crash_during_import() {
     let mut nodes = ring::start(3, &[]);
     let value = |number: usize| match number % 3 {
         0 => json!("text \"and\"\n\u{0}"),
@@ -249,8 +249,8 @@ fn what_is_exported_from_one_node_is_what_was_imported_through_others_one_of_whi
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    eventually("the import has begun", PATIENCE, || {
-        is(nodes[2].holdings().1 > 1_000, "too few keys")
+    eventually("the import has begun", TIMEOUT, || {
+        is(nodes[2].holdings().keys > 1_000, "too few keys")
     });
     nodes[1].kill9();
     assert!(importing.wait().unwrap().success());
@@ -272,7 +272,7 @@ fn what_is_exported_from_one_node_is_what_was_imported_through_others_one_of_whi
 }
 
 #[test]
-fn a_line_that_is_none_ends_an_import_with_its_number() {
+fn invalid_line_aborts_import_with_line_number() {
     let node = Setup::new().start_ready();
     let setup = Setup::new();
     let past = "2020-01-01T00:00:00Z";

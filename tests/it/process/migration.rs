@@ -1,4 +1,4 @@
-//! The files of Redis, exports, Sentinel and scheduled backups. `tests/redis/migration` compares them with real servers.
+//! Importing Redis files, exports, Sentinel and scheduled backups. `tests/redis/migration` uses real servers.
 
 use std::collections::BTreeSet;
 use std::{fs, thread};
@@ -10,9 +10,9 @@ use super::redis::{REDIS, address, id};
 use super::redis_client::{Redis, Reply};
 use super::ring;
 use super::security::{TOKENS, token};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// Among its keys are the hash `h`, the set `s` and the sorted set `z`.
+/// An RDB file from Redis 7.0. Its keys include the hash `h`, the set `s` and the sorted set `z`.
 pub const RDB: &[u8] = include_bytes!("../../../fuzz/corpus/rdb/redis-7.0");
 
 pub fn import(node: &Node, file: &[u8], more: &[&str]) -> Finished {
@@ -28,7 +28,7 @@ pub fn export(node: &Node) -> String {
 }
 
 #[test]
-fn a_damaged_file_gets_an_error_with_the_offset() {
+fn damaged_rdb_import_fails_with_offset() {
     let node = Setup::new().start_ready();
     let wrong_sum = [&RDB[..RDB.len() - 1], b"x"].concat();
     import(&node, &wrong_sum, &[]).refused(65, &["checksum", "offset"]);
@@ -40,7 +40,7 @@ fn a_damaged_file_gets_an_error_with_the_offset() {
 }
 
 #[test]
-fn a_file_of_redis_is_not_taken_for_a_damaged_log() {
+fn replay_log_rejects_redis_file_and_suggests_import() {
     for file in [RDB, b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n"] {
         let setup = Setup::new().args(["--replay-log", "file"]);
         fs::write(setup.dir().join("file"), file).unwrap();
@@ -68,7 +68,7 @@ fn tokens_and_policy_apply_to_imports_and_exports() {
 }
 
 #[test]
-fn an_export_fails_if_the_policy_hides_one_of_its_keys() {
+fn export_fails_if_policy_hides_key() {
     let node = Setup::new().args(REDIS).yaml("policy: [{refuse: get, keys: secret}]").start_ready();
     let mut client = Redis::connect(address(&node));
     client.call("mset secret 1 public 2");
@@ -80,7 +80,7 @@ fn an_export_fails_if_the_policy_hides_one_of_its_keys() {
 }
 
 #[test]
-fn a_cluster_is_not_emptied_to_become_a_copy_of_itself() {
+fn import_with_replace_rejects_lally_node_as_source() {
     let node = Setup::new().args(REDIS).start_ready();
     node.client().add("key", "value").succeeded();
     let (url, addr) = (format!("redis://{}", address(&node)), node.http().to_string());
@@ -90,7 +90,7 @@ fn a_cluster_is_not_emptied_to_become_a_copy_of_itself() {
 }
 
 #[test]
-fn an_export_has_no_part_of_a_commit() {
+fn export_never_contains_partial_commit() {
     let nodes = ring::start(2, &REDIS);
     let mut client = Redis::connect(address(&nodes[0]));
     let mut set_all = move |round: u32| {
@@ -108,7 +108,7 @@ fn an_export_has_no_part_of_a_commit() {
 }
 
 #[test]
-fn each_node_names_the_home_node_as_the_master_and_announces_the_next() {
+fn sentinel_reports_primary_and_announces_failover() {
     let setup = |addr| Setup::new().args(REDIS).args(["--redis-advertise-addr", addr]);
     let first = setup("a.example:1").start_ready();
     let second = setup("b.example:2").seed(first.grpc()).start();
@@ -116,7 +116,7 @@ fn each_node_names_the_home_node_as_the_master_and_announces_the_next() {
     let mut clients = [&first, &second].map(|node| Redis::connect(address(node)));
     for client in &mut clients {
         let expected = Reply::List(["a.example", "1"].map(Reply::text).into());
-        eventually("the first node is the master", PATIENCE, || {
+        eventually("the first node is the master", TIMEOUT, || {
             let master = client.call("sentinel get-master-addr-by-name lally");
             is(master == expected, format!("{master:?}"))
         });
@@ -131,7 +131,7 @@ fn each_node_names_the_home_node_as_the_master_and_announces_the_next() {
 }
 
 #[test]
-fn scheduled_backups_outlast_a_failure_and_only_the_newest_stay() {
+fn scheduled_backups_resume_after_failure_and_prune_old_ones() {
     let setup = Setup::new().yaml("{backup_dir: backups, backup_interval: 1s, backup_keep: 2}");
     let dir = setup.dir().join("backups");
     fs::write(&dir, "in the way").unwrap();
@@ -143,12 +143,12 @@ fn scheduled_backups_outlast_a_failure_and_only_the_newest_stay() {
         lines.find_map(|it| it.strip_prefix("lally_backup_age_seconds ")?.parse().ok()).unwrap()
     };
     node.wait_for_log(&["scheduled backup failed"]);
-    eventually("the alert fires", PATIENCE, || is(age() > 2.0, age()));
+    eventually("the alert fires", TIMEOUT, || is(age() > 2.0, age()));
     fs::remove_file(&dir).unwrap();
     let foreign = dir.join("20200101T000000Z-0000000000000001");
     fs::create_dir_all(&foreign).unwrap();
     let listed = || fs::read_dir(&dir).unwrap().map(|it| it.unwrap().path());
-    eventually("two of three backups stay", PATIENCE, || {
+    eventually("two of three backups stay", TIMEOUT, || {
         let made = node.log().matches("scheduled backup complete").count();
         is(made >= 3 && listed().count() == 3 && age() < 2.0, made)
     });

@@ -1,30 +1,44 @@
-//! The binary from outside: real processes on loopback, held to every line of the interface.
+//! Black-box tests of the binary: real processes on loopback, checked against the documented interface.
 //!
-//! Nothing here knows how a node is built. A test configures one through files, environment and
-//! flags, talks to it over sockets, sends it signals, and reads its answers and its log lines.
+//! These tests know nothing about a node's internals. They configure it with files, environment and flags,
+//! talk to it over sockets, send it signals, and read its responses and log lines.
 //!
-//! What is watched, by module: [`config`] (every setting in every layer, every refusal),
-//! [`lifecycle`] (start, stop, signals, exit codes, the log file), [`planned_stops`] (rolling restarts behind proxies), [`http`] (shapes, codes,
-//! limits), [`abuse`] (what no client should send), [`cluster`] (quorums, joining, leaving),
-//! [`consistency`] (what reads may see), [`reachability`] (who counts for majorities), [`operators`] (forgetting members, safe stops), [`reload`] (SIGHUP),
-//! [`settings`] (`lally config`), [`generated`] (completions and man pages),
-//! [`system_clock`] (clocks that are wrong), [`faults`] (members that die, hang, or lose their disk), [`names`] (shared names, resolvers that hang), [`large_join`], [`large_log`],
-//! [`forgetting`], [`compaction`], [`backup`], [`bench`], [`full_disk`], [`full_disks`], [`lost_disk`], [`slow_disk`], [`full_memory`], [`overload`], [`crowds`] and [`floods`] (connections and frames without end), [`mutated`] (what was right once), [`mutated_commands`], [`content`] (bytes come
-//! back as they were), [`durable_names`] (what a power cut must not take), [`dataset`],
-//! [`expiry`], [`many_keys`] (listings, batches, imports), [`watching`], [`redis`] (its clients), [`one_server`] (what they see of a cluster), [`redis_limits`], [`redis_permissions`], [`redis_events`], [`redis_tools`], [`scripts`], [`ask`] (`lally get` and the like), [`log_commands`], [`log_import`] and [`log_repair`] (`lally log ...`, recovering from peers),
-//! [`hooks`] (rules, and webhooks), [`log_refusals`] (logs that no node starts on),
-//! [`service_manager`] (what systemd is told), [`traces`] (what a collector is), [`prometheus`] (what it makes of the metrics), [`packaging`] and [`debian`] (containers, services), [`readme`] (what it tells people to type), [`help`] (the examples of `--help`), [`documents`] (every block of every document) and [`campaigns`] (those that take hours).
+//! The tests, by topic:
 //!
-//! The harness: [`node`] runs a process, [`client`] speaks HTTP so plainly that the raw text of an
-//! answer can be checked, [`ring`] starts several nodes and waits for them, [`redis_load`] is Redis clients with a history, [`receiver`] is what webhooks call, [`program`] starts what is not ours, [`terminal`] is a shell to paste into, [`wait`] waits for
-//! facts, [`frames`] is HTTP/2 by hand, [`mutation`] makes wrong what was right, [`turn`] keeps a small machine from running everything at once.
+//! - Configuration: [`config`] (every setting in every layer), [`reload`] (SIGHUP), [`settings`]
+//!   (`lally config`).
+//! - Start and stop: [`lifecycle`] (signals, exit codes, log lines), [`planned_stops`] (rolling restarts behind
+//!   proxies), [`service_manager`] (systemd notifications).
+//! - HTTP API: [`http`] (formats, codes, limits), [`content`] (values round-trip), [`expiry`], [`many_keys`]
+//!   (listings, batches, imports), [`watching`], [`hooks`] (policy rules and webhooks), [`dataset`].
+//! - Clusters: [`cluster`] (quorums, joining, leaving), [`consistency`] (what reads may see), [`reachability`]
+//!   (which nodes count toward majorities), [`operators`] (forgetting nodes, safe stops), [`faults`] (crashes,
+//!   hangs, lost disks), [`system_clock`] (wrong clocks), [`names`] (shared DNS names, hung resolvers),
+//!   [`large_join`], [`forgetting`] (tombstone garbage collection).
+//! - Storage: [`compaction`], [`large_log`], [`backup`], [`full_disk`], [`full_disks`], [`lost_disk`],
+//!   [`slow_disk`], [`durable_names`] (fsync order), [`log_refusals`] (logs that prevent startup),
+//!   [`log_commands`], [`log_import`] and [`log_repair`] (`lally log ...`, recovering from peers).
+//! - Overload and hostile input: [`full_memory`], [`overload`], [`abuse`] (malformed requests), [`crowds`] and
+//!   [`floods`] (floods of connections and frames), [`mutated`] and [`mutated_commands`] (fuzzing).
+//! - Redis protocol: [`redis`], [`one_server`] (a cluster acts as one server), [`redis_limits`],
+//!   [`redis_permissions`], [`redis_events`], [`redis_tools`], [`scripts`].
+//! - Tools and packages: [`ask`] (`lally get` and similar), [`bench`], [`generated`] (completions, man pages),
+//!   [`traces`], [`prometheus`], [`packaging`] and [`debian`] (containers, services).
+//! - Documentation: [`readme`], [`help`] (`--help` examples), [`documents`] (every code block).
+//!
+//! The harness: [`node`] runs a process, [`ring`] starts a cluster, and [`client`] is an HTTP client that exposes
+//! raw responses. [`redis_load`] runs Redis clients and records their history. [`receiver`] receives webhooks,
+//! [`program`] starts third-party programs, and [`terminal`] is a shell to paste into. [`wait`] polls for
+//! conditions, [`frames`] builds HTTP/2 by hand, and [`mutation`] corrupts valid input.
+//!
+//! A test with tight deadlines is ignored with the reason `needs the machine for itself`. `make test-system` runs
+//! those tests last, one at a time.
 
 mod abuse;
 mod ask;
 mod backup;
 mod bench;
 mod binary;
-mod campaigns;
 mod churn;
 pub(super) mod client;
 mod closed;
@@ -102,7 +116,6 @@ mod streams;
 pub(super) mod system_clock;
 mod terminal;
 mod traces;
-pub(super) mod turn;
 mod upgrade;
 pub(super) mod wait;
 mod watching;

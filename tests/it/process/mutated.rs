@@ -1,5 +1,5 @@
-//! Requests and messages that were right once, changed in a few places, at a node that runs: no crash, no
-//! hang, no growth. `make hostile` sends ten times as many.
+//! Fuzzes a running node with mutated HTTP requests and peer messages. It must not crash, hang or leak memory.
+//! `make verify PARTS=hostile SIZE=full` sends ten times as many.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -11,12 +11,11 @@ use super::client::open;
 use super::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, Heard, call, frame, hello, message};
 use super::mutation::{Mutator, resident_kib};
 use super::node::{Node, Setup};
-use super::turn::Turn;
 
-/// What memory may fluctuate by, whatever came.
+/// How much resident memory may grow during a run, in KiB.
 const FLAT_KIB: u64 = 64 * 1_024;
 
-/// Requests that a node understands.
+/// Valid HTTP requests to mutate.
 fn requests() -> Vec<Vec<u8>> {
     let with_body = |head: &str, body: &str| {
         format!(
@@ -64,7 +63,7 @@ const IN_REQUESTS: &[&[u8]] = &[
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
 ];
 
-/// Protobuf by hand: a field with a length, a small number, and a fixed one.
+/// Encodes a length-delimited protobuf field.
 fn bytes(number: u8, bytes: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2, u8::try_from(bytes.len()).unwrap()], bytes].concat()
 }
@@ -78,7 +77,7 @@ fn fixed(number: u8, value: u64) -> Vec<u8> {
     [&[number << 3 | 1][..], &value.to_le_bytes()].concat()
 }
 
-/// Messages that a node understands, with the call that they belong to.
+/// Valid peer messages to mutate, each with the name of its gRPC method.
 pub fn messages() -> Vec<(&'static str, Vec<u8>)> {
     let entry = [
         bytes(1, b"mutated"),
@@ -90,7 +89,7 @@ pub fn messages() -> Vec<(&'static str, Vec<u8>)> {
     let write = bytes(1, &[varint(1, 1), bytes(2, &entry)].concat());
     let read = bytes(1, &[varint(1, 2), bytes(3, b"mutated")].concat());
     let part = |total| bytes(2, &[varint(1, total), bytes(2, &write[..20])].concat());
-    let member = [
+    let node = [
         fixed(1, 77),
         varint(2, 1),
         varint(3, 2),
@@ -102,8 +101,8 @@ pub fn messages() -> Vec<(&'static str, Vec<u8>)> {
         bytes(1, b"lally"),
         varint(2, 1),
         varint(3, 1),
-        bytes(4, &member),
-        bytes(5, &member),
+        bytes(4, &node),
+        bytes(5, &node),
         fixed(6, 0),
     ]
     .concat();
@@ -145,7 +144,7 @@ const IN_MESSAGES: &[&[u8]] = &[
     b"\x00\x00\x00\x00\x05",
 ];
 
-/// Sends it all on a connection, and waits until the node has hung up.
+/// Sends `bytes` on a new connection, and waits until the node closes it.
 fn throw(addr: SocketAddr, bytes: &[u8]) {
     let mut stream = open(addr).unwrap();
     let sent = stream.write_all(bytes).and_then(|()| stream.shutdown(Shutdown::Write));
@@ -195,10 +194,10 @@ fn call_all(addr: SocketAddr, calls: &[(&str, Vec<u8>)]) {
     }
 }
 
-/// Calls that can have a node join somewhere else, leave members out, or refuse what is old.
+/// Calls that can make a node join another cluster, exclude peers, or reject old entries.
 const CHANGES_THE_CLUSTER: [&str; 3] = ["Announce", "Gossip", "Fence"];
 
-/// Sends a node mutated messages of these calls; what its memory was and is.
+/// Sends mutated messages for the methods that `takes` selects. Returns a report of memory before and after.
 fn of_peers(node: &mut Node, count: usize, seed: u64, takes: impl Fn(&str) -> bool) -> String {
     const AT_ONCE: usize = 20;
     let messages: Vec<_> = messages().into_iter().filter(|(method, _)| takes(method)).collect();
@@ -219,7 +218,7 @@ fn of_peers(node: &mut Node, count: usize, seed: u64, takes: impl Fn(&str) -> bo
             .collect();
         call_all(addr, &calls);
     };
-    // What is set up once is no growth.
+    // Warm up first, so that one-time allocations do not count as growth.
     at_once(count / AT_ONCE / 5, seed, throws);
     let resident = resident_kib(node);
     at_once(count / AT_ONCE, seed.wrapping_add(100), throws);
@@ -248,13 +247,13 @@ fn is_well(node: &mut Node, resident: u64) -> String {
     format!("{} MiB resident before, {} after", resident / 1_024, now / 1_024)
 }
 
-/// So many in all, four at a time.
+/// Calls `each` `count` times in total, on four threads.
 fn at_once(count: usize, seed: u64, each: impl Fn(&mut Mutator) + Sync) {
     thread::scope(|scope| {
-        for lane in 0..4 {
+        for channel in 0..4 {
             let each = &each;
             scope.spawn(move || {
-                let mut mutator = Mutator::new(seed.wrapping_add(lane));
+                let mut mutator = Mutator::new(seed.wrapping_add(channel));
                 (0..count / 4).for_each(|_| each(&mut mutator));
             });
         }
@@ -262,9 +261,8 @@ fn at_once(count: usize, seed: u64, each: impl Fn(&mut Mutator) + Sync) {
 }
 
 #[test]
-#[ignore = "a campaign; run by make hostile"]
-fn mutated_requests_and_messages_neither_crash_a_node_nor_hold_it_up_nor_make_it_grow() {
-    let _alone = Turn::alone();
+#[ignore = "a campaign; run by make verify PARTS=hostile"]
+fn mutated_requests_and_messages_cause_no_crash_hang_or_leak() {
     let seed = results::seed();
     let count = results::from_env("LALLY_TEST_MUTATED").unwrap_or(4_000);
     let mut node = Setup::new().start_ready();
@@ -272,7 +270,7 @@ fn mutated_requests_and_messages_neither_crash_a_node_nor_hold_it_up_nor_make_it
 
     let requests = requests();
     let throws = |mutator: &mut Mutator| throw(http, &mutator.one_of(&requests, IN_REQUESTS));
-    // What is set up once is no growth.
+    // Warm up first, so that one-time allocations do not count as growth.
     at_once(count / 10, seed, throws);
     let resident = resident_kib(&node);
     at_once(count, seed.wrapping_add(100), throws);
@@ -280,7 +278,7 @@ fn mutated_requests_and_messages_neither_crash_a_node_nor_hold_it_up_nor_make_it
 
     let of_messages =
         of_peers(&mut node, count / 10, seed, |method| !CHANGES_THE_CLUSTER.contains(&method));
-    // Of these one that is right does what it says: who reaches this port can be a member.
+    // Use a separate node: valid messages take effect, because anyone who reaches this port can join.
     let mut given_up = Setup::new().start_ready();
     of_peers(&mut given_up, count / 50, seed, |_| true);
     is_alive(&mut given_up);

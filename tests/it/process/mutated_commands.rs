@@ -1,5 +1,5 @@
-//! Commands of Redis with arguments that are seldom right, at a node that runs: no crash, no hang, no growth.
-//! `make hostile` sends 10,000,000 of them.
+//! Fuzzes a running node with Redis commands with random arguments. It must not crash, hang or leak memory.
+//! `make verify PARTS=hostile SIZE=full` sends 10,000,000 of them.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -13,15 +13,14 @@ use super::mutation::{Mutator, resident_kib};
 use super::node::Setup;
 use super::redis::{REDIS, address};
 use super::redis_client::{Redis, Reply};
-use super::turn::Turn;
 
-/// How many are sent on a connection.
+/// How many commands are sent per connection.
 const AT_ONCE: usize = 500;
 
 /// What the node may use for data, so that it does not matter what the commands write.
 const MAX_MEMORY_MIB: u64 = 64;
 
-/// Keys, numbers, options, and what parsers stumble over.
+/// The arguments to choose from: keys, numbers, options, and edge cases for parsers.
 const WORDS: &str = "a b c d e f 0 1 2 3 -1 -2 10 100 1.5 -inf +inf (1 [a - + * a* [a-c] \
     EX PX EXAT PXAT KEEPTTL NX XX GT LT CH INCR GET PERSIST REPLACE DB MATCH COUNT TYPE LIMIT WITHSCORES WITHSCORE WITHVALUES \
     BYSCORE BYLEX REV WEIGHTS AGGREGATE SUM MIN MAX LEFT RIGHT BEFORE AFTER RANK MAXLEN ASYNC SYNC string list set zset hash \
@@ -29,10 +28,10 @@ const WORDS: &str = "a b c d e f 0 1 2 3 -1 -2 10 100 1.5 -inf +inf (1 [a - + * 
     9223372036854775807 -9223372036854775808 18446744073709551616 1e400 nan 0x10 1e-300 4294967296 \
     returnredis.call('incr',KEYS[1]) return{1,2,{3}} error('x') returncjson.decode(ARGV[1]) {} {\"a\":[1]}";
 
-/// A command with about as many arguments as it should have.
+/// Encodes a random command with roughly the right number of arguments.
 fn command(mutator: &mut Mutator, names: &[(String, usize)], words: &[&str]) -> Vec<u8> {
     let mut choice = &names[mutator.below(names.len())];
-    // After these, a connection does not carry out much more.
+    // Pick these rarely, because a connection executes few commands after them.
     while ["quit", "subscribe", "psubscribe"].contains(&choice.0.as_str()) && mutator.below(50) > 0
     {
         choice = &names[mutator.below(names.len())];
@@ -53,7 +52,7 @@ fn command(mutator: &mut Mutator, names: &[(String, usize)], words: &[&str]) -> 
     if mutator.below(1_000) == 0 { mutator.one_of(&[bytes], &[b"\r\n", b"$-1"]) } else { bytes }
 }
 
-/// Sends it all on a connection, and reads until the node has closed it.
+/// Sends `bytes` on a new connection, and reads until the node closes it.
 fn send(addr: SocketAddr, bytes: &[u8]) {
     let mut stream = open(addr).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
@@ -80,9 +79,8 @@ fn send(addr: SocketAddr, bytes: &[u8]) {
 }
 
 #[test]
-#[ignore = "a campaign; run by make hostile"]
-fn wrong_commands_neither_crash_a_node_nor_hold_it_up_nor_make_it_grow() {
-    let _alone = Turn::alone();
+#[ignore = "a campaign; run by make verify PARTS=hostile"]
+fn random_redis_commands_cause_no_crash_hang_or_leak() {
     let seed = results::seed();
     let count = results::from_env("LALLY_TEST_COMMANDS").unwrap_or(40_000);
     let memory = format!("{MAX_MEMORY_MIB}MiB");
@@ -106,10 +104,10 @@ fn wrong_commands_neither_crash_a_node_nor_hold_it_up_nor_make_it_grow() {
     let words: Vec<_> = WORDS.split_whitespace().collect();
     let send_some = |count: usize, seed: u64| {
         thread::scope(|scope| {
-            for lane in 0..4 {
+            for channel in 0..4 {
                 let (names, words) = (&names, &words);
                 scope.spawn(move || {
-                    let mut mutator = Mutator::new(seed.wrapping_add(lane));
+                    let mut mutator = Mutator::new(seed.wrapping_add(channel));
                     for _ in 0..count / 4 / AT_ONCE {
                         let commands = (0..AT_ONCE).map(|_| command(&mut mutator, names, words));
                         send(addr, &commands.collect::<Vec<_>>().concat());
@@ -118,7 +116,7 @@ fn wrong_commands_neither_crash_a_node_nor_hold_it_up_nor_make_it_grow() {
             }
         });
     };
-    // What is set up once is no growth.
+    // Warm up first, so that one-time allocations do not count as growth.
     send_some(count / 10, seed);
     let before = resident_kib(&node);
     send_some(count, seed.wrapping_add(100));

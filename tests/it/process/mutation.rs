@@ -1,5 +1,4 @@
-//! Mutations: what is right, made wrong in a few places, the same in every run with a seed; and what a
-//! process takes in memory meanwhile.
+//! A seeded, deterministic mutator for valid input, and functions that measure a node's resource use.
 
 use std::fs;
 
@@ -8,7 +7,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::node::Node;
 
-/// Changes bytes: flips, drops, repeats, moves, cuts, and puts in what parsers stumble over.
+/// Mutates bytes: flips, deletes, repeats, moves, truncates, and inserts edge cases for parsers.
 pub struct Mutator(StdRng);
 
 impl Mutator {
@@ -16,7 +15,7 @@ impl Mutator {
         Self(StdRng::seed_from_u64(seed))
     }
 
-    /// One of these, changed in one to six places.
+    /// Picks one of `seeds` and mutates it in one to six places. `stumbles` are byte strings to insert.
     pub fn one_of(&mut self, seeds: &[Vec<u8>], stumbles: &[&[u8]]) -> Vec<u8> {
         let mut bytes = seeds[self.below(seeds.len())].clone();
         for _ in 0..=self.below(6) {
@@ -55,7 +54,7 @@ impl Mutator {
     }
 }
 
-/// Kilobytes of memory that the process of a node has.
+/// The resident memory of the node's process, in KiB.
 pub fn resident_kib(node: &Node) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
@@ -67,7 +66,7 @@ pub fn open_files(node: &Node) -> usize {
     fs::read_dir(format!("/proc/{}/fd", node.pid())).unwrap().count()
 }
 
-/// A number of `/metrics`.
+/// The value of the metric `name` in `/metrics`.
 pub fn metric(node: &Node, name: &str) -> u64 {
     let text = node.client().ask("GET", "/metrics").body;
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -75,7 +74,7 @@ pub fn metric(node: &Node, name: &str) -> u64 {
 }
 
 #[test]
-fn the_same_seed_makes_the_same_mutations_and_nearly_all_differ_from_what_was_right() {
+fn mutator_is_deterministic_and_changes_most_inputs() {
     let seeds = [b"POST /get HTTP/1.1".to_vec(), b"GET / HTTP/1.1".to_vec()];
     let made = |seed| {
         let mut mutator = Mutator::new(seed);

@@ -14,14 +14,14 @@ use tempfile::TempDir;
 
 use super::node::{Node, Setup, free_port};
 use super::ring::{wait_equal, wait_joined};
-use super::security::{made, member};
-use super::wait::{PATIENCE, eventually, is};
+use super::security::{made, node_info};
+use super::wait::{TIMEOUT, eventually, is};
 
 /// Mounts two files and runs the rest of its arguments.
 const IN_PLACE: &str =
     r#"mount --bind "$0" /etc/hosts && mount --bind "$1" /etc/resolv.conf && shift && exec "$@""#;
 
-/// What the nodes of a test can resolve.
+/// The DNS environment of a test's nodes: their hosts file and resolver.
 struct Names {
     dir: TempDir,
     /// The gRPC port of all nodes; no other test has it.
@@ -31,7 +31,7 @@ struct Names {
 }
 
 impl Names {
-    /// No names and no DNS server.
+    /// Creates an environment with no host names and no DNS server.
     fn new() -> Self {
         let names = Self { dir: TempDir::new().unwrap(), port: free_port(), silent: None };
         names.list(&[]);
@@ -80,12 +80,12 @@ impl Names {
         [mount, sh, c, IN_PLACE.to_owned(), path(self.hosts()), path(self.resolver())]
     }
 
-    /// A node at this address.
+    /// A setup for a node that binds to `addr` and uses this DNS environment.
     fn setup(&self, addr: Ipv4Addr) -> Setup {
         self.move_to(Setup::new().args(["--insecure"]), addr)
     }
 
-    /// The same node, at another address.
+    /// Changes `setup` to bind to `addr` and to use this DNS environment.
     fn move_to(&self, setup: Setup, addr: Ipv4Addr) -> Setup {
         let wrapper = self.wrapper();
         let wrapper = ["unshare"].into_iter().chain(wrapper.iter().map(String::as_str));
@@ -109,7 +109,7 @@ fn shared(network: u8) -> [(&'static str, Ipv4Addr); 3] {
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn nodes_that_share_a_seed_name_are_one_cluster_also_after_all_got_new_addresses() {
+fn shared_seed_name_forms_cluster_even_after_all_addresses_change() {
     let names = Names::new();
     names.list(&shared(0));
     let seeded = |node| names.setup(at(0, node)).seed(names.seed("peers.test"));
@@ -137,14 +137,14 @@ fn nodes_that_share_a_seed_name_are_one_cluster_also_after_all_got_new_addresses
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_node_behind_the_shared_name_needs_a_certificate_of_the_cluster() {
+fn node_behind_shared_seed_name_needs_cluster_certificate() {
     let names = Names::new();
     let [ours, theirs] = [0, 1].map(|_| Setup::new());
     for authority in [&ours, &theirs] {
         made(&authority.run_command(["tls", "init"]));
     }
     let start = |authority, node: u8| {
-        let setup = member(authority, &format!("n{node}"), "lally", None);
+        let setup = node_info(authority, &format!("n{node}"), "lally", None);
         let setup = setup.args(["--insecure", "--log-level", "debug"]);
         names.move_to(setup, at(0, node)).seed(names.seed("peers.test")).start()
     };
@@ -153,7 +153,7 @@ fn a_node_behind_the_shared_name_needs_a_certificate_of_the_cluster() {
     wait_joined(&nodes);
     names.list(&shared(0));
     let other = start(&theirs, 3);
-    eventually("its certificate is refused", PATIENCE, || {
+    eventually("its certificate is refused", TIMEOUT, || {
         let why = other.readiness().unwrap_err();
         is(why.contains("certificate"), why)
     });
@@ -163,10 +163,10 @@ fn a_node_behind_the_shared_name_needs_a_certificate_of_the_cluster() {
     }
 }
 
-/// This is an easy mistake to make.
+/// Advertising the shared seed name instead of the node's own name is a common mistake.
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_node_that_advertises_the_shared_name_says_what_is_wrong() {
+fn advertising_shared_seed_name_is_reported_as_mistake() {
     let names = Names::new();
     names.list(&shared(0)[..2]);
     let start = |node| {
@@ -174,13 +174,13 @@ fn a_node_that_advertises_the_shared_name_says_what_is_wrong() {
         setup.seed(names.seed("peers.test")).start()
     };
     let nodes = [start(1), start(2)];
-    eventually("one waits and says why", PATIENCE, || {
+    eventually("one waits and says why", TIMEOUT, || {
         let waits = nodes.iter().filter_map(|node| node.readiness().err()).collect::<Vec<_>>();
         is(waits.iter().any(|why| why.contains("--advertise-addr")), waits.join("\n"))
     });
 }
 
-/// Three members that advertise names.
+/// Starts three nodes that advertise host names.
 fn named(names: &Names) -> Vec<Node> {
     let hosts = [1, 2, 3].map(|node| format!("db-{node}.test"));
     let listed: Vec<_> =
@@ -196,12 +196,12 @@ fn named(names: &Names) -> Vec<Node> {
 }
 
 fn see_each_other(nodes: &[Node]) {
-    eventually("all members are alive everywhere", PATIENCE, || {
+    eventually("all nodes are alive everywhere", TIMEOUT, || {
         nodes.iter().try_for_each(|node| {
             node.readiness()?;
             let cluster = node.cluster();
-            let members = cluster["members"].as_array().unwrap();
-            let alive = members.iter().filter(|member| member["state"] == "alive").count();
+            let peers = cluster["members"].as_array().unwrap();
+            let alive = peers.iter().filter(|peer| peer["state"] == "alive").count();
             is(alive == nodes.len() - 1, &cluster)
         })
     });
@@ -209,7 +209,7 @@ fn see_each_other(nodes: &[Node]) {
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn members_take_writes_together_while_their_names_do_not_resolve() {
+fn cluster_accepts_writes_while_dns_fails() {
     let mut names = Names::new();
     let mut nodes = named(&names);
     for is_hanging in [false, true] {
@@ -231,7 +231,7 @@ fn members_take_writes_together_while_their_names_do_not_resolve() {
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_node_starts_and_ends_soon_although_the_resolver_hangs() {
+fn hung_resolver_delays_neither_startup_nor_shutdown() {
     let mut names = Names::new();
     names.hang();
     for bind in [at(0, 1), Ipv4Addr::UNSPECIFIED] {
@@ -241,7 +241,7 @@ fn a_node_starts_and_ends_soon_although_the_resolver_hangs() {
         assert_eq!(node.client().ask("GET", "/healthz").status, 200);
         // Before a single lookup has ended.
         assert!(began.elapsed() < Duration::from_secs(9), "{:?}", began.elapsed());
-        eventually("it says what it waits for", PATIENCE, || {
+        eventually("it says what it waits for", TIMEOUT, || {
             let why = node.readiness().unwrap_err();
             is(why.contains("db-") && why.contains("did not answer in time"), why)
         });

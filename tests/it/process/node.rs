@@ -22,8 +22,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::client::Client;
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
 /// The binary under test.
 pub const BINARY: &str = env!("CARGO_BIN_EXE_lally");
@@ -71,7 +70,7 @@ impl Setup {
         self
     }
 
-    /// Runs the node by this program, which must become it.
+    /// Runs the node through a wrapper command, which must `exec` it.
     pub fn under<S: AsRef<str>>(mut self, wrapper: impl IntoIterator<Item = S>) -> Self {
         self.wrapper = wrapper.into_iter().map(|word| word.as_ref().to_owned()).collect();
         self
@@ -93,13 +92,13 @@ impl Setup {
         self
     }
 
-    /// The port on the command line; 0 is a free one, `None` leaves the flag out.
+    /// Sets `--http-port`. 0 picks a free port, and `None` omits the flag.
     pub fn http_port(mut self, port: Option<u16>) -> Self {
         self.http_port = port;
         self
     }
 
-    /// The port on the command line; 0 is a free one, `None` leaves the flag out.
+    /// Sets `--grpc-port`. 0 picks a free port, and `None` omits the flag.
     pub fn grpc_port(mut self, port: Option<u16>) -> Self {
         self.grpc_port = port;
         self
@@ -123,29 +122,29 @@ impl Setup {
         Node { setup: self, process, http, grpc }
     }
 
-    /// Starts a node that logs too little to tell its ports, which are given.
+    /// Starts a node whose log level hides its addresses. Both ports must be set explicitly.
     pub fn start_silent(self) -> Node {
         let at = |port: Option<u16>| SocketAddr::from((Ipv4Addr::LOCALHOST, port.unwrap()));
         let (http, grpc) = (at(self.http_port), at(self.grpc_port));
         let process = Process::spawn(&self);
         let node = Node { setup: self, process, http, grpc };
-        eventually("the node answers", PATIENCE, || {
+        eventually("the node answers", TIMEOUT, || {
             node.client().try_send("GET", "/healthz", &[], b"").map(|_| ())
         });
         node
     }
 
-    /// Starts a node that does not come as far as listening.
+    /// Starts the process without waiting for it to listen. The returned node has no valid addresses.
     pub fn start_halfway(self) -> Node {
         let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let process = Process::spawn(&self);
         Node { setup: self, process, http: nowhere, grpc: nowhere }
     }
 
-    /// Starts the node and waits until it listens, or has ended instead.
+    /// Starts the node and waits until it listens. Returns `Err` if it exits first.
     pub fn start_or_end(self) -> Result<Node, Finished> {
         let mut node = self.start_halfway();
-        let listens = eventually("the node listens, or ends", PATIENCE, || {
+        let listens = eventually("the node listens, or ends", TIMEOUT, || {
             let ended = node.has_ended();
             let log = node.log();
             let addr_of = |what| log.lines().find(|line| line.contains(what)).and_then(addr_in);
@@ -172,7 +171,7 @@ impl Setup {
     pub fn run(&self) -> Finished {
         let mut process = Process::spawn(self);
         let code = process
-            .wait(PATIENCE)
+            .wait(TIMEOUT)
             .unwrap_or_else(|| panic!("it runs on instead of ending:\n{}", process.stderr.text()));
         process.finish_reading();
         Finished { code, stdout: process.stdout.text(), stderr: process.stderr.text() }
@@ -206,9 +205,9 @@ impl Setup {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         if self.http_port.is_some() {
-            // No test waits for clients to switch to another node, unless it says so.
+            // Skip the delay that lets clients switch to another node, unless the test sets it.
             command.env("LALLY_SHUTDOWN_DELAY", "0ms");
-            // Only one of them could have the default port.
+            // Only one node could bind the default Redis port.
             command.env("LALLY_REDIS_PORT", "off");
         }
         command.envs(self.env.iter().map(|(name, value)| (name, value))).args(&self.args);
@@ -225,7 +224,7 @@ impl Setup {
     }
 }
 
-/// A node that ended by itself.
+/// The exit code and output of a process that has exited.
 #[derive(Debug)]
 pub struct Finished {
     /// The exit code; `None` if a signal ended it.
@@ -235,7 +234,7 @@ pub struct Finished {
 }
 
 impl Finished {
-    /// Panics unless it ended with this code and a message that names all of `mentions`.
+    /// Asserts that the process exited with `code`, and that stderr contains all `mentions`.
     #[track_caller]
     pub fn refused(&self, code: i32, mentions: &[&str]) {
         assert_eq!(self.code, Some(code), "{self:?}");
@@ -247,7 +246,15 @@ impl Finished {
     }
 }
 
-/// A node that runs, or did.
+/// A summary of a node's data. It is equal on nodes that hold the same data.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Holdings {
+    pub digest: String,
+    pub keys: u64,
+    pub tombstones: u64,
+}
+
+/// A node process, running or stopped.
 pub struct Node {
     setup: Setup,
     process: Process,
@@ -282,14 +289,15 @@ impl Node {
         self.client().ask("GET", "/cluster").json()
     }
 
-    /// The digest, and how many keys and tombstones it is about.
-    pub fn holdings(&self) -> (String, u64, u64) {
+    /// A summary of the node's data.
+    pub fn holdings(&self) -> Holdings {
         let cluster = self.cluster();
         let count = |field: &str| cluster[field].as_u64().unwrap();
-        (cluster["digest"].to_string(), count("keys"), count("tombstones"))
+        let digest = cluster["digest"].to_string();
+        Holdings { digest, keys: count("keys"), tombstones: count("tombstones") }
     }
 
-    /// Whether `/readyz` says 200; else what it says.
+    /// `Ok` if `/readyz` returns 200, otherwise the response or error as text.
     pub fn readiness(&self) -> Result<(), String> {
         let reply = self
             .client()
@@ -299,12 +307,12 @@ impl Node {
     }
 
     pub fn wait_ready(&self) {
-        eventually("the node is ready", PATIENCE, || self.readiness());
+        eventually("the node is ready", TIMEOUT, || self.readiness());
     }
 
     /// Waits for a line of the log that contains all of these words.
     pub fn wait_for_log(&self, words: &[&str]) -> String {
-        eventually(&format!("a log line with {words:?}"), PATIENCE, || {
+        eventually(&format!("a log line with {words:?}"), TIMEOUT, || {
             let log = self.log();
             log.lines()
                 .find(|line| words.iter().all(|word| line.contains(word)))
@@ -318,12 +326,11 @@ impl Node {
         signal(&self.process.child, name);
     }
 
-    /// SIGSTOP, and waits until no thread of it runs any more: a signal that was sent has not
-    /// arrived yet.
+    /// Sends SIGSTOP and waits until every thread has stopped, because signals arrive asynchronously.
     pub fn hang(&self) {
         self.signal("STOP");
         let tasks = format!("/proc/{}/task", self.process.child.id());
-        eventually("every thread is stopped", PATIENCE, || {
+        eventually("every thread is stopped", TIMEOUT, || {
             let runs = fs::read_dir(&tasks).unwrap().find_map(|task| {
                 let stat = fs::read_to_string(task.ok()?.path().join("stat")).ok()?;
                 // The state stands behind the name, which is in parentheses.
@@ -334,32 +341,32 @@ impl Node {
         });
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL and waits until the process is gone.
     pub fn kill9(&mut self) {
         self.process.kill();
     }
 
-    /// SIGTERM, and the exit code.
+    /// Sends SIGTERM, waits for the process to exit, and returns its exit code.
     pub fn terminate(&mut self) -> Option<i32> {
         self.signal("TERM");
         self.wait_for_exit()
     }
 
-    /// The exit code, once it has ended.
+    /// Waits for the process to exit and returns its exit code.
     pub fn wait_for_exit(&mut self) -> Option<i32> {
         self.process
-            .wait(PATIENCE)
+            .wait(TIMEOUT)
             .unwrap_or_else(|| panic!("it does not end:\n{}", self.process.stderr.text()))
     }
 
-    /// How it ended, once it has.
+    /// Waits for the process to exit and returns its exit code and output.
     pub fn finished(mut self) -> Finished {
         let code = self.wait_for_exit();
         self.process.finish_reading();
         Finished { code, stdout: self.process.stdout.text(), stderr: self.process.stderr.text() }
     }
 
-    /// Its process id.
+    /// The node's process id.
     pub fn pid(&self) -> u32 {
         self.process.child.id()
     }
@@ -368,12 +375,12 @@ impl Node {
         self.process.child.try_wait().unwrap().is_some()
     }
 
-    /// Starts it again in its place: same directory, same settings, same ports.
+    /// Restarts the stopped node with the same directory, settings and ports.
     pub fn restart(&mut self) {
         self.restart_as(|setup| setup);
     }
 
-    /// Starts it again in its place and with its ports, with changed settings.
+    /// Restarts the stopped node with the same directory and ports, and with settings modified by `change`.
     pub fn restart_as(&mut self, change: impl FnOnce(Setup) -> Setup) {
         assert!(self.has_ended(), "it still runs");
         let same = self.setup.clone();
@@ -381,8 +388,8 @@ impl Node {
         *self = change(setup).start();
     }
 
-    /// Starts it again in its directory, with other ports, which somebody else may have by now; or how
-    /// it ended instead of listening.
+    /// Restarts the stopped node in its directory with new ports, because the old ones may be taken by now.
+    /// Returns `Err` if it exits before it listens.
     pub fn try_restart(&mut self) -> Result<(), Finished> {
         assert!(self.has_ended(), "it still runs");
         *self = self.setup.clone().start_or_end()?;
@@ -399,8 +406,8 @@ pub fn signal(process: &Child, name: &str) {
     assert!(status.success(), "signal {name} not sent");
 }
 
-/// A port that nobody else takes: given once, and below those that the system itself gives to connections
-/// and listeners (from 32768 in Linux). So it is still free when it is used, and while its node is down.
+/// Returns a free port that stays free, even while its node is down. Each port is handed out once, and lies
+/// below the system's ephemeral range (from 32768 on Linux).
 pub fn free_port() -> u16 {
     const FIRST: u32 = 10_000;
     const COUNT: u32 = 22_000;
@@ -416,9 +423,9 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// A script with a free port in the place of each of these.
+/// Replaces each of the `named` ports in `script` with a free port.
 pub fn with_free_ports(script: &str, named: &[&str]) -> String {
-    // Not one that reads like another that is still to be replaced.
+    // Skip ports that contain one of the ports still to be replaced.
     let unlike = |port: &String| !named.iter().any(|named| port.contains(named));
     let ports = iter::repeat_with(|| free_port().to_string()).filter(unlike);
     named
@@ -450,8 +457,7 @@ pub fn contents(dir: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
     found
 }
 
-/// The file below `dir` that holds these bytes, and where: how a test finds the log without
-/// knowing its name.
+/// Finds the file below `dir` that contains `needle`, and the offset. Tests use it to locate the log.
 pub fn file_with(dir: &Path, needle: &str) -> (PathBuf, usize) {
     contents(dir)
         .into_iter()
@@ -467,20 +473,18 @@ struct Process {
     child: Child,
     stdout: Captured,
     stderr: Captured,
-    _turn: Arc<Turn>,
 }
 
 impl Process {
     fn spawn(setup: &Setup) -> Self {
-        let turn = Turn::of_this_thread();
         let mut child = setup.command().spawn().unwrap();
         let stdout = Captured::from(child.stdout.take().unwrap());
         let stderr = Captured::from(child.stderr.take().unwrap());
-        Self { child, stdout, stderr, _turn: turn }
+        Self { child, stdout, stderr }
     }
 
     fn listens_on(&mut self, message: &str) -> SocketAddr {
-        eventually(&format!("the log says {message:?}"), PATIENCE, || {
+        eventually(&format!("the log says {message:?}"), TIMEOUT, || {
             let ended = self.child.try_wait().unwrap();
             let log = self.stderr.text();
             let found = log.lines().find(|line| line.contains(message)).and_then(addr_in);
@@ -491,7 +495,7 @@ impl Process {
         })
     }
 
-    /// The exit code (`None` within: a signal), or `None` if it still runs.
+    /// Waits up to `within` for the exit code. `None` means still running, `Some(None)` killed by a signal.
     #[expect(clippy::option_option, reason = "both absences mean something, one line apart")]
     fn wait(&mut self, within: Duration) -> Option<Option<i32>> {
         let deadline = Instant::now() + within;
@@ -529,7 +533,7 @@ impl Drop for Process {
     }
 }
 
-/// What a process writes, as it comes.
+/// Collects the output of a process while it runs.
 struct Captured {
     text: Arc<Mutex<String>>,
     reader: Option<JoinHandle<()>>,
@@ -567,13 +571,4 @@ pub fn addr_in(line: &str) -> Option<SocketAddr> {
         let (_, rest) = line.split_once(before)?;
         rest.split(|c: char| c == '"' || c == ',' || c.is_whitespace()).next()?.parse().ok()
     })
-}
-
-#[test]
-fn addresses_are_read_from_both_log_formats() {
-    let text = "2026-11-24T11:30:00.123456Z  INFO HTTP listening addr=127.0.0.1:41234";
-    let json = r#"{"level":"INFO","fields":{"message":"HTTP listening","addr":"[::1]:4000"}}"#;
-    assert_eq!(addr_in(text), "127.0.0.1:41234".parse().ok());
-    assert_eq!(addr_in(json), "[::1]:4000".parse().ok());
-    assert_eq!(addr_in("HTTP listening"), None);
 }

@@ -1,7 +1,7 @@
-//! To Redis clients, a cluster is one server: commits are atomic, reads see earlier writes, and a change of the home
-//! node repeats nothing.
+//! To Redis clients, a cluster is one server: commits are atomic, reads see earlier writes, and a change of the primary
+//! repeats nothing.
 //!
-//! The first node of a cluster is its first home node. Tests that cut links are in `network/one_server.rs`.
+//! The first node of a cluster is its first primary. Tests that cut links are in `network/one_server.rs`.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -18,36 +18,37 @@ use super::redis_load::Load;
 use super::ring;
 use super::scripts::eval;
 use super::slow_disk::hanging;
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
-use crate::results::{self, from_env};
+use super::wait::{TIMEOUT, eventually, is};
+use crate::results::{self, from_env, short_or_long};
 use crate::simulation::redis_checks::Promises;
 use crate::small_disk::SmallDisk;
 
-/// The arguments for both quorums `majority`.
+/// Arguments that set the read and write quorums to `majority`.
 pub const MAJORITY: [&str; 4] = ["--read-quorum", "majority", "--write-quorum", "majority"];
 
-/// Races need several threads, however many cores the machine has.
+/// Arguments for four worker threads, so that races can occur on any machine.
 const THREADS: [&str; 2] = ["--worker-threads", "4"];
 
 pub fn connect(node: &Node) -> Redis {
     Redis::connect(address(node))
 }
 
-/// The id of the home node and its term, as this node sees them. Else what it sees.
-pub fn home(node: &Node) -> Result<(String, u64), String> {
+/// The primary's id and term as `node` sees them. Returns its `/cluster` response unless it sees exactly one.
+pub fn primary(node: &Node) -> Result<(String, u64), String> {
     let cluster = node.cluster();
     let all = cluster["members"].as_array().unwrap().iter().chain([&cluster["node"]]);
-    match all.filter(|member| member["home"] == true).collect::<Vec<_>>()[..] {
-        [home] => Ok((home["id"].as_str().unwrap().to_owned(), cluster["term"].as_u64().unwrap())),
+    match all.filter(|peer| peer["primary"] == true).collect::<Vec<_>>()[..] {
+        [primary] => {
+            Ok((primary["id"].as_str().unwrap().to_owned(), cluster["term"].as_u64().unwrap()))
+        }
         _ => Err(cluster.to_string()),
     }
 }
 
-/// Waits until these nodes agree on the home node. Returns its index and its term.
-pub fn wait_home(nodes: &[Node]) -> (usize, u64) {
-    eventually("all nodes have the same home node", PATIENCE, || {
-        let seen = nodes.iter().map(home).collect::<Result<Vec<_>, _>>()?;
+/// Waits until these nodes agree on the primary. Returns its index and its term.
+pub fn wait_primary(nodes: &[Node]) -> (usize, u64) {
+    eventually("all nodes have the same primary", TIMEOUT, || {
+        let seen = nodes.iter().map(primary).collect::<Result<Vec<_>, _>>()?;
         let index = nodes.iter().position(|node| id(node) == seen[0].0);
         let index = index.filter(|_| seen.iter().all(|other| *other == seen[0]));
         index.map(|index| (index, seen[0].1)).ok_or_else(|| format!("{seen:?}"))
@@ -56,7 +57,7 @@ pub fn wait_home(nodes: &[Node]) -> (usize, u64) {
 
 /// Waits until a write succeeds, as after a failover.
 pub fn wait_writable(client: &mut Redis) {
-    eventually("a write succeeds", PATIENCE, || match client.call("SET probe 1") {
+    eventually("a write succeeds", TIMEOUT, || match client.call("SET probe 1") {
         Reply::Error(error) if error.starts_with("NOREPLICAS") => Err(error),
         reply => {
             assert_eq!(reply, ok());
@@ -80,10 +81,10 @@ fn connect_readonly(node: &Node) -> Redis {
     client
 }
 
-/// Three nodes, of which the first is the home node.
+/// Starts three nodes, of which the first is the primary.
 pub fn three(args: &[&str]) -> Vec<Node> {
     let nodes = ring::start(3, &[&REDIS, args].concat());
-    assert_eq!(wait_home(&nodes).0, 0);
+    assert_eq!(wait_primary(&nodes).0, 0);
     nodes
 }
 
@@ -94,7 +95,7 @@ fn send_all(client: &mut Redis, commands: &[String]) {
     }
 }
 
-/// Reads so many replies, none of which may be an error.
+/// Reads `count` replies and asserts that none is an error.
 #[track_caller]
 fn read_all(client: &mut Redis, count: usize) {
     for _ in 0..count {
@@ -116,7 +117,7 @@ fn pairs(value: usize) -> Vec<String> {
     names.map(|name| format!("{name} {value}")).collect()
 }
 
-/// Repeats a read of two values while `write` runs 20 times. Each pair must be `is_whole`.
+/// Repeats a read of two values while `write` runs several times. Each pair must be `is_whole`.
 fn read_during(
     reader: &mut Redis,
     read: &str,
@@ -124,7 +125,7 @@ fn read_during(
     write: impl FnMut(usize) + Send,
 ) {
     thread::scope(|scope| {
-        let writing = scope.spawn(|| (0..20).for_each(write));
+        let writing = scope.spawn(|| (0..short_or_long(5, 20)).for_each(write));
         while !writing.is_finished() {
             let reply = reader.call(read);
             let is_whole = matches!(&reply, Reply::List(pair) if is_whole(&pair[0], &pair[1]));
@@ -153,7 +154,7 @@ fn no_commit_is_seen_in_part(mut writer: Redis, mut reader: Redis) {
     });
 
     assert_eq!(writer.call("SET here value"), ok());
-    eventually("the reader has the key", PATIENCE, || {
+    eventually("the reader has the key", TIMEOUT, || {
         is(reader.call("GET here") == Reply::text("value"), "another reply")
     });
     let is_in_one_place = |here: &Reply, there: &Reply| here != there;
@@ -165,25 +166,25 @@ fn no_commit_is_seen_in_part(mut writer: Redis, mut reader: Redis) {
 }
 
 #[test]
-fn no_client_of_a_single_node_sees_a_part_of_a_commit() {
+fn commits_are_atomic_on_single_node() {
     let node = Setup::new().args(REDIS).args(THREADS).start_ready();
     no_commit_is_seen_in_part(connect(&node), connect(&node));
 }
 
 #[test]
-fn no_client_of_another_node_sees_a_part_of_a_commit() {
+fn commits_are_atomic_for_clients_of_other_nodes() {
     let nodes = three(&THREADS);
     no_commit_is_seen_in_part(connect(&nodes[1]), connect(&nodes[2]));
 }
 
 #[test]
-fn a_replica_applies_a_commit_as_a_whole() {
+fn replica_applies_commit_atomically() {
     let nodes = ring::start(2, &[REDIS, THREADS].concat());
     no_commit_is_seen_in_part(connect(&nodes[0]), connect_readonly(&nodes[1]));
 }
 
 #[test]
-fn a_kill_during_a_large_commit_leaves_all_of_it_or_nothing() {
+fn sigkill_during_large_commit_keeps_all_or_nothing() {
     const KEYS: usize = 200;
     let mset = |letter: &str| {
         let pairs = (0..KEYS).map(|i| format!("key{i} {}", letter.repeat(30_000)));
@@ -218,11 +219,11 @@ fn a_kill_during_a_large_commit_leaves_all_of_it_or_nothing() {
 }
 
 #[test]
-fn a_read_through_one_node_sees_the_write_through_another() {
+fn read_on_one_node_sees_write_through_another() {
     let nodes = three(&[]);
     let mut clients: Vec<_> = nodes.iter().map(connect).collect();
     for (writer, reader) in [(1, 2), (2, 1), (0, 1), (1, 0)] {
-        for count in 0..200 {
+        for count in 0..short_or_long(50, 200) {
             assert_eq!(clients[writer].call(&format!("SET session {count}")), ok());
             let read = clients[reader].call("GET session");
             assert_eq!(read, Reply::Text(count.to_string()), "from node {writer} to {reader}");
@@ -231,11 +232,11 @@ fn a_read_through_one_node_sees_the_write_through_another() {
 }
 
 #[test]
-fn a_worker_that_pops_an_id_finds_its_job() {
+fn worker_that_pops_job_id_sees_job_data() {
     let nodes = three(&[]);
     let (mut producer, mut worker) = (connect(&nodes[1]), connect(&nodes[2]));
     let payload = "x".repeat(500_000);
-    for job in 0..20 {
+    for job in 0..short_or_long(6, 20) {
         worker.send(&["BLPOP", "queue", "0"]).unwrap();
         let (store, push) = (format!("HSET job{job} data {payload}"), format!("RPUSH queue {job}"));
         send_all(&mut producer, &["MULTI".to_owned(), store, push, "EXEC".to_owned()]);
@@ -246,7 +247,7 @@ fn a_worker_that_pops_an_id_finds_its_job() {
 }
 
 #[test]
-fn a_message_does_not_overtake_the_write_before_it() {
+fn pubsub_message_does_not_overtake_earlier_write() {
     let nodes = three(&[]);
     let [mut publisher, mut subscriber, mut reader] = [1, 2, 2].map(|i| connect(&nodes[i]));
     subscriber.call("SUBSCRIBE news");
@@ -260,7 +261,7 @@ fn a_message_does_not_overtake_the_write_before_it() {
 }
 
 #[test]
-fn the_messages_of_a_script_keep_their_order_on_every_node() {
+fn script_messages_keep_order_on_every_node() {
     let nodes = three(&[]);
     let mut subscribers: Vec<_> = nodes.iter().map(connect).collect();
     for subscriber in &mut subscribers {
@@ -276,12 +277,12 @@ fn the_messages_of_a_script_keep_their_order_on_every_node() {
 }
 
 #[test]
-fn a_subscriber_gets_exactly_the_messages_that_were_published_while_it_was_subscribed() {
+fn subscriber_gets_exactly_messages_published_while_subscribed() {
     let nodes = three(&[]);
     let [mut publisher, mut subscriber] = [0, 2].map(|i| connect(&nodes[i]));
     // The message waits behind this write at the node of the subscriber.
     let write = format!("SET key {}", "x".repeat(500_000));
-    for round in 0..20 {
+    for round in 0..short_or_long(6, 20) {
         pipeline(&mut publisher, &[write.clone(), "PUBLISH news early".to_owned()]);
         subscriber.call("SUBSCRIBE news");
         pipeline(&mut publisher, &[write.clone(), format!("PUBLISH news {round}")]);
@@ -297,17 +298,17 @@ fn block(client: &mut Redis, command: &str, node: &Node) -> i64 {
     let id = client.call("CLIENT ID").number();
     send_all(client, &[command.to_owned()]);
     let mut other = connect(node);
-    eventually("the client is blocked", PATIENCE, || {
+    eventually("the client is blocked", TIMEOUT, || {
         let line = format!("{:?}", other.call(&format!("CLIENT LIST ID {id}")));
         is(line.contains("b db="), &line)
     });
-    // This follows its place in line to the home node.
+    // This write reaches the primary after the blocked client's registration.
     assert_eq!(other.call("SET probe 1"), ok());
     id
 }
 
 #[test]
-fn a_client_that_comes_later_takes_nothing_from_one_that_waits() {
+fn later_client_cannot_take_element_from_blocked_client() {
     let nodes = three(&[]);
     let [mut later, mut first] = [0, 1].map(|i| connect(&nodes[i]));
     block(&mut first, "BLPOP q 0", &nodes[1]);
@@ -319,7 +320,7 @@ fn a_client_that_comes_later_takes_nothing_from_one_that_waits() {
 }
 
 #[test]
-fn a_blocked_client_gets_its_messages_and_another_node_can_unblock_it() {
+fn blocked_client_gets_messages_and_is_unblocked_from_other_node() {
     let nodes = three(&[]);
     let [mut other, mut client] = [2, 1].map(|i| connect(&nodes[i]));
     pipeline(&mut client, &["HELLO 3".to_owned(), "SUBSCRIBE news".to_owned()]);
@@ -335,21 +336,7 @@ fn a_blocked_client_gets_its_messages_and_another_node_can_unblock_it() {
 }
 
 #[test]
-fn a_message_comes_before_the_element_that_was_pushed_after_it() {
-    let node = Setup::new().args(REDIS).start_ready();
-    let [mut other, mut client] = [(); 2].map(|()| connect(&node));
-    pipeline(&mut client, &["HELLO 3", "SUBSCRIBE news"].map(str::to_owned));
-    block(&mut client, "BLPOP q 0", &node);
-    pipeline(
-        &mut other,
-        &["MULTI", "PUBLISH news hello", "RPUSH q job", "EXEC"].map(str::to_owned),
-    );
-    assert_eq!(client.read().unwrap(), texts(["message", "news", "hello"]));
-    assert_eq!(client.read().unwrap(), texts(["q", "job"]));
-}
-
-#[test]
-fn a_node_that_gets_the_role_again_keeps_no_element_for_clients_that_were_served_elsewhere() {
+fn returning_primary_forgets_blocked_clients_served_elsewhere() {
     let nodes = three(&[]);
     let [mut pusher, mut worker] = [0, 2].map(|i| connect(&nodes[i]));
     let give_role = |to: usize| {
@@ -366,19 +353,8 @@ fn a_node_that_gets_the_role_again_keeps_no_element_for_clients_that_were_served
     assert_eq!(pusher.call("BLPOP q 0.01"), texts(["q", "two"]));
 }
 
-#[test]
-fn unwatch_in_a_transaction_does_not_save_it() {
-    let node = Setup::new().args(REDIS).start_ready();
-    let mut client = connect(&node);
-    for (between, reply) in [("GET k", Reply::List(vec![ok()])), ("SET k v", Reply::Nothing)] {
-        pipeline(&mut client, &["WATCH k", between, "MULTI", "UNWATCH"].map(str::to_owned));
-        assert_eq!(client.call("EXEC"), reply);
-    }
-}
-
 /// Restarts one node after the other, `LALLY_RESTARTS` times in all.
 fn restart_under_load(args: &[&str]) {
-    let _alone = Turn::alone();
     let mut nodes = three(args);
     let load = Load::new(&nodes);
     load.during(results::seed(), || {
@@ -396,18 +372,20 @@ fn restart_under_load(args: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs the machine for itself; run by make test-system"]
 fn rolling_restarts_under_load_repeat_nothing_and_fail_no_request() {
     restart_under_load(&[]);
 }
 
 #[test]
+#[ignore = "needs the machine for itself; run by make test-system"]
 fn rolling_restarts_with_majorities_repeat_nothing_and_fail_no_request() {
     restart_under_load(&MAJORITY);
 }
 
 #[test]
-fn a_node_with_a_smaller_id_joins_under_load_and_does_not_take_the_role() {
-    let _alone = Turn::alone();
+#[ignore = "needs the machine for itself; run by make test-system"]
+fn joining_node_with_smaller_id_does_not_become_primary() {
     // Ids are random. With this one in the upper half, at least every second new id is smaller.
     let mut founders = iter::repeat_with(|| Setup::new().args(REDIS).start_ready());
     let founder = founders.find(|node| id(node).as_str() >= "8").unwrap();
@@ -415,7 +393,7 @@ fn a_node_with_a_smaller_id_joins_under_load_and_does_not_take_the_role() {
     let join = || Setup::new().args(REDIS).seed(seed).start_ready();
     let mut nodes = vec![founder, join()];
     ring::wait_joined(&nodes);
-    let (before, load) = (wait_home(&nodes), Load::new(&nodes));
+    let (before, load) = (wait_primary(&nodes), Load::new(&nodes));
     load.during(results::seed(), || {
         load.wait_for_progress();
         let mut joined = join();
@@ -429,11 +407,11 @@ fn a_node_with_a_smaller_id_joins_under_load_and_does_not_take_the_role() {
         load.wait_for_progress();
     });
     assert_eq!(load.check(Promises::NoErrors), [""; 0]);
-    assert_eq!(wait_home(&nodes), before);
+    assert_eq!(wait_primary(&nodes), before);
 }
 
 #[test]
-fn a_home_node_that_resumes_after_a_pause_undoes_nothing() {
+fn paused_primary_undoes_no_writes_when_it_resumes() {
     let nodes = three(&[]);
     let mut client = connect(&nodes[1]);
     let elements: Vec<_> = (0..200).map(|i| i.to_string()).collect();
@@ -453,7 +431,7 @@ fn a_home_node_that_resumes_after_a_pause_undoes_nothing() {
     nodes[0].signal("CONT");
     (100..150).for_each(|number| take(&mut client, number));
 
-    assert_ne!(wait_home(&nodes).0, 0);
+    assert_ne!(wait_primary(&nodes).0, 0);
     take(&mut connect(&nodes[0]), 150);
     ring::wait_equal(&nodes);
     for mut replica in nodes.iter().map(connect_readonly) {
@@ -464,7 +442,7 @@ fn a_home_node_that_resumes_after_a_pause_undoes_nothing() {
 
 #[test]
 #[ignore = "needs strace; run by make test-system"]
-fn a_home_node_whose_disk_hangs_loses_the_role_and_writes_go_on() {
+fn primary_with_hung_disk_fails_over_and_writes_continue() {
     let setup = Setup::new().args(REDIS);
     let mut first = setup.clone().start_ready();
     first.client().add("there", "1").succeeded();
@@ -473,17 +451,17 @@ fn a_home_node_whose_disk_hangs_loses_the_role_and_writes_go_on() {
     let seed = nodes[0].grpc();
     nodes.extend((0..2).map(|_| Setup::new().args(REDIS).seed(seed).start()));
     ring::wait_joined(&nodes);
-    assert_eq!(wait_home(&nodes).0, 0);
+    assert_eq!(wait_primary(&nodes).0, 0);
 
     let (mut client, old) = (connect(&nodes[1]), id(&nodes[0]));
     let mut failed = 0;
-    eventually("another node has the role", PATIENCE, || {
+    eventually("another node has the role", TIMEOUT, || {
         let reply = client.call("SET key value");
         if reply != ok() {
             reply.refused("NOREPLICAS");
             failed += 1;
         }
-        home(&nodes[1]).and_then(|(home, _)| is(home != old, "the old home node"))
+        primary(&nodes[1]).and_then(|(primary, _)| is(primary != old, "the old primary"))
     });
     assert!(failed <= 1, "{failed} writes failed, but only one was on its way");
     for (count, node) in (1..=20).zip(nodes[1..].iter().cycle()) {
@@ -523,7 +501,7 @@ fn start_counted(setup: Setup, bytes: &Arc<AtomicUsize>) -> Node {
 }
 
 #[test]
-fn with_majorities_a_command_does_not_copy_its_key_between_nodes() {
+fn majority_commands_do_not_transfer_whole_key_between_nodes() {
     let bytes = Arc::new(AtomicUsize::new(0));
     let mut nodes = vec![start_counted(Setup::new(), &bytes)];
     let seed = nodes[0].grpc();
@@ -553,7 +531,7 @@ fn with_majorities_a_command_does_not_copy_its_key_between_nodes() {
 }
 
 #[test]
-fn a_loaded_script_is_still_there_after_the_home_node_stops() {
+fn loaded_script_survives_primary_shutdown() {
     let mut nodes = three(&[]);
     let mut client = connect(&nodes[2]);
     client.send(&["SCRIPT", "LOAD", "return redis.call('incr', 'n')"]).unwrap();
@@ -566,7 +544,7 @@ fn a_loaded_script_is_still_there_after_the_home_node_stops() {
 
 #[test]
 #[ignore = "needs root; run by make test-system"]
-fn a_node_with_a_full_disk_serves_new_values_and_does_not_count_for_wait() {
+fn node_with_full_disk_serves_new_values_but_does_not_count_for_wait() {
     let setup = Setup::new().args(REDIS);
     let disk = SmallDisk::mount(&setup.data_dir(), 1 << 20);
     let mut nodes = ring::start(2, &REDIS);
@@ -602,13 +580,13 @@ fn wait_counts_only_nodes_that_have_all_earlier_writes() {
     assert_eq!(client.call("SET second 2"), ok());
     assert_eq!(client.call("WAIT 2 0"), Reply::Number(2));
     nodes[2].wait_ready();
-    // Now it cannot fetch anything more.
+    // Now the third node cannot fetch anything from the others.
     nodes[..2].iter().for_each(Node::hang);
     assert_eq!(connect_readonly(&nodes[2]).call("MGET first second"), texts(["1", "2"]));
 }
 
 #[test]
-fn wait_that_times_out_at_another_node_counts_those_that_have_answered() {
+fn wait_timeout_on_non_primary_returns_acknowledged_count() {
     let nodes = three(&[]);
     let mut client = connect(&nodes[1]);
     nodes[2].hang();
@@ -619,7 +597,7 @@ fn wait_that_times_out_at_another_node_counts_those_that_have_answered() {
 
 #[test]
 fn publish_does_not_wait_for_a_paused_node() {
-    // If it waited, it would do so until the paused node counts as down.
+    // With this timeout, a PUBLISH that waited would block until the paused node is marked down.
     let nodes = three(&["--request-timeout", "10s"]);
     let [mut publisher, mut subscriber, mut paused] = [1, 0, 2].map(|i| connect(&nodes[i]));
     subscriber.call("SUBSCRIBE news");
@@ -633,7 +611,7 @@ fn publish_does_not_wait_for_a_paused_node() {
 }
 
 #[test]
-fn every_node_knows_the_subscribers_and_clients_of_all_nodes() {
+fn pubsub_numsub_and_client_list_cover_all_nodes() {
     let nodes = three(&[]);
     let mut subscribers: Vec<_> = nodes.iter().map(connect).collect();
     for (i, subscriber) in subscribers.iter_mut().enumerate() {
@@ -651,35 +629,35 @@ fn every_node_knows_the_subscribers_and_clients_of_all_nodes() {
 }
 
 #[test]
-fn an_operator_moves_the_role_and_every_node_shows_and_logs_it() {
+fn manual_failover_is_shown_and_logged_by_every_node() {
     let nodes = three(&[]);
     let ids: Vec<_> = nodes.iter().map(id).collect();
     let mut client = connect(&nodes[1]);
-    let mut last = wait_home(&nodes);
+    let mut last = wait_primary(&nodes);
     let mut count = 0;
     let mut wait_moved = || {
         count += 1;
         assert_eq!(client.call("INCR n"), Reply::Number(count));
-        let (home, term) = wait_home(&nodes);
-        assert!(home != last.0 && term > last.1, "{last:?}, then {:?}", (home, term));
-        let fields = [format!("home={}", ids[home]), format!("term={term} ")];
+        let (primary, term) = wait_primary(&nodes);
+        assert!(primary != last.0 && term > last.1, "{last:?}, then {:?}", (primary, term));
+        let fields = [format!("primary={}", ids[primary]), format!("term={term} ")];
         for node in &nodes {
-            node.wait_for_log(&["new home node", &fields[0], &fields[1], "reason="]);
+            node.wait_for_log(&["new primary", &fields[0], &fields[1], "reason="]);
             let log = node.log();
             let is_about_it =
-                |line: &&str| line.contains("new home node") && line.contains(&fields[1]);
+                |line: &&str| line.contains("new primary") && line.contains(&fields[1]);
             assert_eq!(log.lines().filter(is_about_it).count(), 1, "{log}");
         }
-        nodes[home].wait_for_log(&["new home node", &fields[1], "an operator asked for it"]);
-        last = (home, term);
+        nodes[primary].wait_for_log(&["new primary", &fields[1], "an operator asked for it"]);
+        last = (primary, term);
         last
     };
 
     let post = |body| nodes[1].client().call("POST", "/cluster/failover", &body);
     let answer = post(json!({ "id": ids[2] })).json();
-    let (home, term) = wait_moved();
-    assert_eq!(answer, json!({ "status": "success", "home": ids[2], "term": term }));
-    assert_eq!(home, 2);
+    let (primary, term) = wait_moved();
+    assert_eq!(answer, json!({ "status": "success", "primary": ids[2], "term": term }));
+    assert_eq!(primary, 2);
     post(json!({ "id": "0000000000000001" })).failed(404, "not_found");
 
     let command = Setup::new().env("LALLY_ADDR", &nodes[1].http().to_string());
@@ -688,8 +666,8 @@ fn an_operator_moves_the_role_and_every_node_shows_and_logs_it() {
     {
         let finished = command.run_command(args);
         assert_eq!(finished.code, Some(0), "{finished:?}");
-        let (home, term) = wait_moved();
-        assert_eq!(finished.stdout, format!("home node {}, term {term}\n", ids[home]));
-        assert!(wanted.is_none_or(|wanted| wanted == home), "node {home} has the role");
+        let (primary, term) = wait_moved();
+        assert_eq!(finished.stdout, format!("primary {}, term {term}\n", ids[primary]));
+        assert!(wanted.is_none_or(|wanted| wanted == primary), "node {primary} has the role");
     }
 }

@@ -1,11 +1,11 @@
-//! What operators ask for: forgetting a member that will not come back, and whether a stop is safe.
+//! Operator actions: forgetting a node that will not return, and checking whether a node is safe to stop.
 
 use serde_json::{Value, json};
 
 use super::client::Reply;
 use super::node::{Node, Setup};
 use super::ring::{self, wait_equal, wait_joined, wait_state, wait_value};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
 fn forget(node: &Node, id: impl Into<Value>) -> Reply {
     node.client().call("POST", "/cluster/forget", &json!({ "id": id.into() }))
@@ -25,16 +25,16 @@ fn safe_to_stop(node: &Node) -> (bool, Vec<String>) {
     (json["safe"].as_bool().unwrap(), reasons)
 }
 
-/// Waits until this is the answer.
+/// Waits until `/cluster/safe-to-stop` reports `safe`, and returns its reasons.
 fn wait_safe(node: &Node, safe: bool) -> Vec<String> {
-    eventually(&format!("safe to stop: {safe}"), PATIENCE * 2, || {
+    eventually(&format!("safe to stop: {safe}"), TIMEOUT * 2, || {
         let (now, reasons) = safe_to_stop(node);
         is(now == safe, reasons.join(" ")).map(|()| reasons)
     })
 }
 
 #[test]
-fn a_dead_member_is_forgotten_and_joins_anew_if_it_comes_back() {
+fn dead_node_can_be_forgotten_and_rejoins_if_it_returns() {
     let mut nodes = ring::start(3, &[]);
     nodes[0].client().add_to("before", "v", "all").succeeded();
     let dead = id(&nodes[2]);
@@ -49,7 +49,7 @@ fn a_dead_member_is_forgotten_and_joins_anew_if_it_comes_back() {
     assert_eq!(nodes[0].client().add_to("k", "v", "all").quorum(), (3, 2));
     let [at, gone] = [0, 2].map(|it| nodes[it].http().to_string());
     let said = nodes[0].setup().run_command(["forget", &gone, "--addr", &at]);
-    assert_eq!(said.stdout, "The member is forgotten.\n");
+    assert_eq!(said.stdout, "The node is forgotten.\n");
     for _ in 0..2 {
         let reply = forget(&nodes[0], dead.as_str()).succeeded();
         assert_eq!(reply.shape(), "{status,message}");
@@ -72,17 +72,17 @@ fn a_dead_member_is_forgotten_and_joins_anew_if_it_comes_back() {
 }
 
 #[test]
-fn a_stop_is_safe_while_others_have_everything_and_are_enough() {
+fn safe_to_stop_requires_enough_up_to_date_peers() {
     let mut nodes = ring::start(3, &["--write-quorum", "majority"]);
     nodes[0].client().add("k", "v").succeeded();
     for node in &nodes {
         assert_eq!(wait_safe(node, true), Vec::<String>::new());
     }
-    eventually("the clocks of one machine agree", PATIENCE, || {
+    eventually("the clocks of one machine agree", TIMEOUT, || {
         let cluster = nodes[0].cluster();
-        let members = cluster["members"].as_array().unwrap();
+        let peers = cluster["members"].as_array().unwrap();
         let agree = |ms: &Value| ms.as_i64().is_some_and(|ms| ms.abs() < 500);
-        is(members.iter().all(|m| agree(&m["clock_offset_ms"])), &cluster)
+        is(peers.iter().all(|m| agree(&m["clock_offset_ms"])), &cluster)
     });
     nodes[2].kill9();
     wait_state(&nodes[0], &nodes[2], "down");
@@ -92,29 +92,29 @@ fn a_stop_is_safe_while_others_have_everything_and_are_enough() {
         .as_array()
         .unwrap()
         .iter()
-        .find(|member| member["state"] == "down" && member["keys"].is_null())
-        .map(|member| member["id"].as_str().unwrap().to_owned())
+        .find(|peer| peer["state"] == "down" && peer["keys"].is_null())
+        .map(|peer| peer["id"].as_str().unwrap().to_owned())
         .unwrap();
-    assert!(reasons.contains(&dead) && reasons.contains("lacks 1 write"), "{reasons}");
+    assert!(reasons.contains(&dead) && reasons.contains("missing 1 write"), "{reasons}");
     assert!(reasons.contains("write quorum (majority)"), "{reasons}");
-    // Whole again, it is safe again; and so it is when one has stopped as it should.
+    // Stopping is safe again once the node is back, and also after another node has stopped gracefully.
     nodes[2].restart();
     wait_safe(&nodes[0], true);
     assert_eq!(nodes[0].terminate(), Some(0));
     wait_safe(&nodes[1], true);
     assert_eq!(nodes[1].terminate(), Some(0));
     let reasons = wait_safe(&nodes[2], false);
-    assert!(reasons.len() == 1 && reasons[0].contains("only member"), "{reasons:?}");
+    assert!(reasons.len() == 1 && reasons[0].contains("only node"), "{reasons:?}");
 }
 
 #[test]
-fn the_metrics_say_what_is_kept_for_whom_and_what_comparison_costs() {
+fn metrics_show_hints_per_peer_and_anti_entropy_cost() {
     let mut nodes = ring::start(2, &[]);
     nodes[1].kill9();
     wait_state(&nodes[0], &nodes[1], "down");
     nodes[0].client().add("missed", "value").succeeded();
     let other = nodes[0].cluster()["members"][0]["id"].as_str().unwrap().to_owned();
-    let gauge = format!("lally_member_hints{{member=\"{other}\"}} 1");
+    let gauge = format!("lally_peer_hints{{peer=\"{other}\"}} 1");
     let metrics = nodes[0].client().ask("GET", "/metrics").body;
     assert!(metrics.lines().any(|line| line == gauge), "{metrics}");
     for metric in [

@@ -1,5 +1,5 @@
-//! More requests than a node works on at a time: what is above the cap is refused at once, with 503
-//! and `Retry-After`, and costs those that are served nothing.
+//! Requests above the in-flight limit are rejected immediately with 503 and `Retry-After`. They do not affect
+//! the accepted requests.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -12,13 +12,12 @@ use super::client::{Client, Reply, open, read_reply};
 use super::mutation::metric;
 use super::node::Node;
 use super::ring;
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// Requests that a node works on at a time, and as many whose bodies it waits for.
+/// The limit on requests in flight, and also on requests that wait for their body.
 const CAP: usize = 1_024;
 
-/// What a refusal may take: far less than anything that waits for a peer or a body.
+/// The longest that a rejection may take: far less than any wait for a peer or a body.
 const AT_ONCE: Duration = Duration::from_millis(250);
 
 /// A request whose body the node waits for.
@@ -28,7 +27,7 @@ pub(super) struct Awaited {
 }
 
 impl Awaited {
-    /// Sends the head, and returns when the node says that it waits for the body; or refuses.
+    /// Sends the request head and waits for `100 Continue`. Returns the response if the node rejects it.
     pub(super) fn begin(addr: SocketAddr, body: String) -> Result<Self, Reply> {
         let mut connection = BufReader::new(open(addr).unwrap());
         let head = format!(
@@ -52,7 +51,7 @@ impl Awaited {
     }
 }
 
-/// Refused at once, with a hint when to come again.
+/// Asserts that the request was rejected quickly with 503 and `Retry-After`.
 #[track_caller]
 fn refused(reply: &Reply, took: Duration) {
     reply.failed(503, "overloaded");
@@ -60,7 +59,7 @@ fn refused(reply: &Reply, took: Duration) {
     assert!(took < AT_ONCE, "{took:?}");
 }
 
-/// What operators ask is answered all the while.
+/// Asserts that the health, cluster and metrics endpoints still respond.
 fn operators_are_served(node: &Node) {
     let mut client = node.client();
     for path in ["/healthz", "/readyz", "/cluster", "/metrics"] {
@@ -76,13 +75,13 @@ fn in_flight(client: &mut Client) -> usize {
 
 fn wait_in_flight(node: &Node, requests: usize) {
     let mut operator = node.client();
-    eventually(&format!("{requests} requests are in flight"), PATIENCE, || {
+    eventually(&format!("{requests} requests are in flight"), TIMEOUT, || {
         let count = in_flight(&mut operator);
         is(count == requests, count)
     });
 }
 
-/// Completes the requests, and waits until the node works on all of them.
+/// Sends the bodies, and waits until all of the requests are in flight.
 fn send_bodies(requests: &mut [Awaited], node: &Node) {
     requests.iter_mut().for_each(Awaited::send_body);
     wait_in_flight(node, requests.len());
@@ -99,9 +98,9 @@ fn allow_open_files(needed: usize) {
 }
 
 #[test]
-fn above_the_cap_requests_are_refused_at_once_and_those_below_it_are_answered() {
+#[ignore = "needs the machine for itself; run by make test-system"]
+fn requests_over_in_flight_limit_get_503_and_others_complete() {
     allow_open_files(2 * CAP);
-    let _alone = Turn::alone();
     let nodes = ring::start(2, &[]);
     let addr = nodes[0].http();
     // As many bodies as the node waits for.
@@ -121,7 +120,7 @@ fn above_the_cap_requests_are_refused_at_once_and_those_below_it_are_answered() 
     // A body that comes with its head is not waited for.
     nodes[0].client().add("whole", "v").succeeded();
 
-    // As many requests as the node works on: none is answered before the peer is given up.
+    // Fill the in-flight limit: no request completes until the hung peer is considered down.
     nodes[1].hang();
     send_bodies(&mut awaited, &nodes[0]);
     for (method, path, body) in [
@@ -136,7 +135,7 @@ fn above_the_cap_requests_are_refused_at_once_and_those_below_it_are_answered() 
     }
     operators_are_served(&nodes[0]);
 
-    // Everything that was taken is answered, and what was refused was not done.
+    // Every accepted request gets a response, and rejected requests had no effect.
     for request in awaited {
         let reply = request.reply();
         assert_eq!((reply.status, reply.verdict().as_str()), (200, "partial"), "{reply:?}");
@@ -151,12 +150,12 @@ fn above_the_cap_requests_are_refused_at_once_and_those_below_it_are_answered() 
 }
 
 #[test]
-fn clients_that_write_and_hang_up_leave_nothing_that_holds_up_others() {
+#[ignore = "needs the machine for itself; run by make test-system"]
+fn disconnected_writers_do_not_block_other_clients() {
     allow_open_files(2 * CAP);
-    let _alone = Turn::alone();
     let nodes = ring::start(2, &[]);
     nodes[0].client().add("k", "v").succeeded();
-    // None of them is decided before the other node is given up. That takes only seconds, so the clients connect first.
+    // No write completes until the peer is considered down. That takes only seconds, so connect first.
     let body = json!({"key": "k", "value": "w", "quorum": "all", "timeout_ms": 10_000});
     let begin = |_| Awaited::begin(nodes[0].http(), body.to_string()).unwrap();
     let mut clients: Vec<_> = (0..CAP).map(begin).collect();
@@ -166,7 +165,7 @@ fn clients_that_write_and_hang_up_leave_nothing_that_holds_up_others() {
     wait_in_flight(&nodes[0], 0);
     (0..CAP).for_each(|_| nodes[0].client().send_and_hang_up("/add", &body));
     wait_in_flight(&nodes[0], 0);
-    eventually("nothing waits for them", PATIENCE, || {
+    eventually("nothing waits for them", TIMEOUT, || {
         let queued = metric(&nodes[0], "lally_queued_writes");
         is(queued == 0, queued)
     });
@@ -175,7 +174,7 @@ fn clients_that_write_and_hang_up_leave_nothing_that_holds_up_others() {
     nodes[0].client().get_from("k", 1).succeeded();
     nodes[1].signal("CONT");
     ring::wait_joined(&nodes);
-    eventually("both take writes again", PATIENCE, || {
+    eventually("both take writes again", TIMEOUT, || {
         let reply = nodes[0].client().add_to("k", "x", 2);
         is(reply.status == 200 && reply.verdict() == "success", reply.body)
     });

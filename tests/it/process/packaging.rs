@@ -1,8 +1,8 @@
-//! What lies in `packaging`, as far as it can be tried without a container: the nodes are those of
-//! the compose file and of the Kubernetes manifest, as processes with their settings.
+//! Tests the files in `packaging` without containers. The nodes of the compose file and the Kubernetes manifest
+//! run as plain processes with their settings.
 //!
-//! Only hosts, ports and paths are replaced. That the files are well-formed is what `packaging/check`
-//! says; here it is that they fit the binary and each other.
+//! Only hosts, ports and paths are replaced. `packaging/check` verifies that the files are well-formed.
+//! These tests verify that they match the binary and each other.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -21,14 +21,14 @@ const PAGE: &str = include_str!("../../../docs/installation.md");
 
 type Environment = BTreeMap<String, String>;
 
-/// The words behind an instruction of the Dockerfile, of its last stage.
+/// The arguments of the last Dockerfile instruction called `name`.
 fn instruction(name: &str) -> String {
     let joined = DOCKERFILE.replace("\\\n", " ");
     let mut lines = joined.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     lines.next_back().unwrap_or_else(|| panic!("no {name}")).trim().to_owned()
 }
 
-/// The same in its exec form: the words as JSON.
+/// Parses Dockerfile arguments in exec form, which is a JSON array.
 fn exec(text: &str) -> Vec<String> {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
@@ -77,7 +77,7 @@ fn pod() -> (Value, Value) {
     (pod, container)
 }
 
-/// As above, of the manifest: Kubernetes puts the values of earlier variables into later ones.
+/// The environment of each node of the Kubernetes manifest, by host name, with `$(NAME)` references expanded.
 fn manifest_environments() -> BTreeMap<String, Environment> {
     let set = &resources("StatefulSet")[0];
     let service = text(&set["spec"]["serviceName"]);
@@ -109,7 +109,7 @@ fn start(environments: &BTreeMap<String, Environment>) -> Vec<Node> {
         let mut setup = Setup::new().grpc_port(Some(ports[host]));
         for (name, value) in environment {
             let Some(key) = name.strip_prefix("LALLY_") else { continue };
-            // One that is none is passed over in silence.
+            // A node would silently ignore a variable that is not a setting.
             let flag = format!("--{}", key.to_lowercase().replace('_', "-"));
             let is_flag = [" ", "["].iter().any(|end| help.contains(&format!("{flag}{end}")));
             assert!(is_flag, "{name} is no setting");
@@ -140,7 +140,7 @@ fn start(environments: &BTreeMap<String, Environment>) -> Vec<Node> {
     nodes
 }
 
-/// They are one cluster, whoever is asked, and lose nothing with a disk.
+/// Asserts that the nodes form a cluster with majority writes, and lose no data when one loses its disk.
 fn take_writes_and_the_loss_of_a_disk(environments: &BTreeMap<String, Environment>) {
     let mut nodes = start(environments);
     assert_eq!(nodes.len(), 3);
@@ -154,32 +154,32 @@ fn take_writes_and_the_loss_of_a_disk(environments: &BTreeMap<String, Environmen
 }
 
 #[test]
-fn the_nodes_of_the_compose_file_are_one_cluster() {
+fn compose_file_nodes_form_cluster() {
     take_writes_and_the_loss_of_a_disk(&compose_environments());
 }
 
 #[test]
-fn the_nodes_of_the_kubernetes_manifest_are_one_cluster() {
+fn kubernetes_manifest_nodes_form_cluster() {
     take_writes_and_the_loss_of_a_disk(&manifest_environments());
 }
 
-/// A chart with one replica names it to itself.
+/// A Helm chart with one replica makes the node its own seed.
 #[test]
-fn a_node_whose_only_seed_is_itself_serves() {
+fn node_whose_only_seed_is_itself_becomes_ready() {
     let port = free_port();
     let node = Setup::new().grpc_port(Some(port)).seed(format!("127.0.0.1:{port}")).start_ready();
     node.client().add("k", "v").succeeded();
 }
 
 #[test]
-fn the_health_check_of_the_image_asks_whether_the_node_answers_and_not_whether_it_is_ready() {
+fn image_health_check_tests_liveness_not_readiness() {
     let check = instruction("HEALTHCHECK");
     let check = exec(check.split_once("CMD ").unwrap().1);
     assert_eq!(check[0], "/usr/bin/lally");
     let passes = |http_port: u16| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_lally"));
         command.args(&check[1..]).envs(image_environment());
-        // As the node would be told, too, if it had another one.
+        // The node's non-default port would be set the same way.
         command.env("LALLY_HTTP_PORT", http_port.to_string());
         command.output().unwrap().status.success()
     };
@@ -190,7 +190,7 @@ fn the_health_check_of_the_image_asks_whether_the_node_answers_and_not_whether_i
 }
 
 #[test]
-fn the_image_and_the_manifest_are_about_the_same_program() {
+fn dockerfile_and_manifest_agree_on_user_ports_and_volume() {
     let (pod, container) = pod();
     let volume = instruction("VOLUME");
     assert_eq!(exec(&instruction("ENTRYPOINT")), ["/usr/bin/lally"]);
@@ -212,7 +212,7 @@ fn the_image_and_the_manifest_are_about_the_same_program() {
 }
 
 #[test]
-fn kubernetes_is_told_what_nodes_need_of_it() {
+fn kubernetes_manifest_has_required_probes_and_service_settings() {
     let (pod, container) = pod();
     // LALLY_PORT and the like are not settings.
     assert_eq!(pod["enableServiceLinks"], false);
@@ -237,7 +237,7 @@ fn kubernetes_is_told_what_nodes_need_of_it() {
 }
 
 #[test]
-fn the_files_and_versions_that_the_installation_page_names_are_there() {
+fn installation_page_names_existing_files_and_current_version() {
     let is_end = |c: char| c.is_whitespace() || "`,;:)]".contains(c);
     let named: Vec<_> = PAGE.match_indices("packaging/").map(|(at, _)| &PAGE[at..]).collect();
     let paths: std::collections::BTreeSet<_> =

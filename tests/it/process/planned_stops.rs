@@ -15,15 +15,15 @@ use super::documents::block;
 use super::node::{Node, Setup, free_port};
 use super::program::Program;
 use super::ring;
-use super::wait::{PATIENCE, eventually};
+use super::wait::{TIMEOUT, eventually};
 
 /// The document with the configurations of the proxies.
 const INSTALLATION: &str = "docs/installation.md";
 
-/// Clients of each proxy, and as many that talk to the nodes themselves.
+/// How many clients use each proxy. The same number connects to the nodes directly.
 const CLIENTS: usize = 4;
 
-/// What one client has had acknowledged, or the first request that failed.
+/// The keys of a client's acknowledged writes, or a description of its first failed request.
 type Outcome = Result<BTreeSet<String>, String>;
 
 fn add(client: &mut Client, key: &str) -> std::io::Result<Reply> {
@@ -31,8 +31,8 @@ fn add(client: &mut Client, key: &str) -> std::io::Result<Reply> {
     client.try_send("POST", "/add", &[JSON], body.as_bytes())
 }
 
-/// Writes until it is told to stop, on one connection after the other. Only the first request of a connection
-/// may be refused, as long as an address is left that takes it.
+/// Writes until `is_over` is set, moving to the next address when a connection closes. Only the first request
+/// on a connection may fail, and only if there is another address to try.
 fn write(addrs: &[SocketAddr], name: &str, is_over: &AtomicBool) -> Outcome {
     let mut acknowledged = BTreeSet::new();
     let mut turn = 0;
@@ -57,7 +57,7 @@ fn write(addrs: &[SocketAddr], name: &str, is_over: &AtomicBool) -> Outcome {
     Ok(acknowledged)
 }
 
-/// Restarts every node while clients write to these addresses; what they had acknowledged.
+/// Restarts each node in turn while clients write to `targets`. Returns the keys of acknowledged writes.
 fn restart_under_load(nodes: &mut [Node], targets: &[(&str, Vec<SocketAddr>)]) -> BTreeSet<String> {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -82,7 +82,7 @@ fn restart_under_load(nodes: &mut [Node], targets: &[(&str, Vec<SocketAddr>)]) -
     })
 }
 
-/// The configuration of the documents, with the addresses of these nodes and a port of its own.
+/// The documented proxy configuration, with the addresses of `nodes` and a free listen port.
 fn configuration(begins: &str, nodes: &[Node]) -> (String, SocketAddr) {
     let mut text = block(INSTALLATION, begins);
     for (number, node) in nodes.iter().enumerate() {
@@ -107,7 +107,7 @@ fn nginx(dir: &Path, nodes: &[Node]) -> (Program, SocketAddr) {
         dir.display()
     );
     fs::write(&file, all).unwrap();
-    // Debian has it where only root's PATH leads.
+    // Debian installs it in /usr/sbin, which is only in root's PATH.
     let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
     let mut command = Command::new("nginx");
     command.env("PATH", path).arg("-p").arg(dir).arg("-c").arg(file);
@@ -129,13 +129,13 @@ fn haproxy(dir: &Path, nodes: &[Node]) -> (Program, SocketAddr) {
 
 #[test]
 #[ignore = "needs nginx and haproxy; run by make test-system"]
-fn a_rolling_restart_fails_no_request_and_loses_no_write() {
+fn rolling_restart_fails_no_request_and_loses_no_write() {
     let mut nodes = ring::start(3, &["--shutdown-delay", "1s"]);
     let dir = tempfile::tempdir().unwrap();
     let proxies = [nginx(dir.path(), &nodes), haproxy(dir.path(), &nodes)];
     let mut targets = vec![("direct", nodes.iter().map(Node::http).collect())];
     for (name, (_, addr)) in ["nginx", "haproxy"].into_iter().zip(&proxies) {
-        eventually(&format!("{name} answers"), PATIENCE, || {
+        eventually(&format!("{name} answers"), TIMEOUT, || {
             match Client::new(*addr).try_send("GET", "/readyz", &[], b"") {
                 Ok(reply) if reply.status == 200 => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -155,12 +155,12 @@ fn a_rolling_restart_fails_no_request_and_loses_no_write() {
 }
 
 #[test]
-fn a_node_that_stops_tells_load_balancers_and_clients_first() {
+fn stopping_node_first_fails_readyz_and_sends_connection_close() {
     let mut node = Setup::new().args(["--shutdown-delay", "3s"]).start_ready();
     let (mut client, mut balancer) = (node.client(), node.client());
     client.add("k", "1").succeeded();
     node.signal("TERM");
-    eventually("/readyz says it", PATIENCE, || match balancer.ask("GET", "/readyz") {
+    eventually("/readyz says it", TIMEOUT, || match balancer.ask("GET", "/readyz") {
         reply if reply.status == 503 => {
             assert!(reply.body.contains("shutting down"), "{reply:?}");
             Ok(())

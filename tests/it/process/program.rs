@@ -1,4 +1,4 @@
-//! Programs of others that run beside the nodes: proxies, browsers, Prometheus.
+//! Third-party programs that run beside the nodes: proxies, browsers, Prometheus.
 
 use std::process::{Child, Command, Stdio};
 
@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 pub struct Program(Child);
 
 impl Program {
-    /// Starts it. The test fails if it is not installed.
+    /// Starts the program. Panics if it is not installed.
     pub fn start(command: &mut Command) -> Self {
         let started = command.stdin(Stdio::null()).spawn();
         Self(started.unwrap_or_else(|error| panic!("cannot start {command:?}: {error}")))

@@ -1,5 +1,5 @@
-//! A real Prometheus with the configuration of the documents: it reads what three nodes say, and
-//! evaluates every rule and every expression of the dashboard.
+//! Runs a real Prometheus with the documented configuration. It scrapes three nodes and evaluates every alert
+//! rule and dashboard expression.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -12,9 +12,9 @@ use super::documents::block;
 use super::node::free_port;
 use super::program::Program;
 use super::ring;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// Every second, or a test would wait for a minute.
+/// Scrapes and evaluates every second. With the defaults, the test would wait for a minute.
 const GLOBAL: &str = "global: {scrape_interval: 1s, evaluation_interval: 1s}\n";
 
 struct Prometheus {
@@ -47,7 +47,7 @@ impl Prometheus {
         Ok(reply.json()["data"].clone())
     }
 
-    /// The time series that an expression comes to.
+    /// Evaluates a query expression and returns the resulting time series.
     fn query(&self, expression: &str) -> Result<Vec<Json>, String> {
         let encoded: Vec<_> = expression.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let data = self.ask("POST", "/api/v1/query", &format!("query={}", encoded.concat()))?;
@@ -55,7 +55,7 @@ impl Prometheus {
     }
 }
 
-/// What the panels of the dashboard ask for.
+/// Collects the query expressions of all dashboard panels into `found`.
 fn expressions(of: &Json, found: &mut Vec<String>) {
     match of {
         Json::Object(fields) => {
@@ -69,7 +69,7 @@ fn expressions(of: &Json, found: &mut Vec<String>) {
 
 #[test]
 #[ignore = "needs prometheus; run by make test-system"]
-fn prometheus_reads_the_nodes_and_knows_the_rules_and_the_dashboard() {
+fn prometheus_scrapes_nodes_and_evaluates_rules_and_dashboard() {
     let nodes = ring::start(3, &[]);
     nodes[0].client().add("key", "value").succeeded();
     let mut settings = block("docs/metrics.md", "scrape_configs:");
@@ -83,12 +83,12 @@ fn prometheus_reads_the_nodes_and_knows_the_rules_and_the_dashboard() {
     let dir = tempfile::tempdir().unwrap();
     let prometheus = Prometheus::start(dir.path(), &settings);
 
-    eventually("all nodes are read", PATIENCE, || {
+    eventually("all nodes are read", TIMEOUT, || {
         let up = prometheus.query("up{job=\"lally\"} == 1")?;
         let ready = prometheus.query("lally_ready == 1")?;
         is(up.len() == 3 && ready.len() == 3, format!("{up:?} {ready:?}"))
     });
-    eventually("all rules are evaluated", PATIENCE, || {
+    eventually("all rules are evaluated", TIMEOUT, || {
         let groups = prometheus.ask("GET", "/api/v1/rules", "")?;
         let rules = groups["groups"][0]["rules"].as_array().cloned().unwrap_or_default();
         is(rules.len() > 10 && rules.iter().all(|rule| rule["health"] == "ok"), groups)

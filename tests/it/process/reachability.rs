@@ -1,13 +1,12 @@
-//! Who counts for majorities: nobody whom the others cannot reach, and everybody who may be back.
+//! Which nodes count toward majorities: unreachable newcomers do not, but nodes that may return do.
 
 use serde_json::json;
 
 use super::node::{Node, Setup, free_port};
 use super::ring::{self, wait_equal, wait_joined, wait_state};
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// Majority writes through these nodes succeed with this many nodes.
+/// Asserts that majority writes through each of `nodes` succeed with a required quorum of `needed`.
 fn majority_is(nodes: &[Node], needed: u64) {
     for node in nodes {
         let added = node.client().add_to("k", "v", "majority").succeeded();
@@ -15,23 +14,21 @@ fn majority_is(nodes: &[Node], needed: u64) {
     }
 }
 
-/// Waits until the node says what is wrong with its address, or is ready, which is wrong, too.
+/// Waits until `/readyz` reports that peers cannot reach `addr`. Panics if the node becomes ready instead.
 fn says_unreachable(node: &Node, addr: &str) {
-    let why =
-        eventually("the node says why it is not ready", PATIENCE, || match node.readiness() {
-            Ok(()) => Ok("it is ready".to_owned()),
-            Err(why) => is(why.contains("--advertise-addr"), &why).map(|()| why),
-        });
+    let why = eventually("the node says why it is not ready", TIMEOUT, || match node.readiness() {
+        Ok(()) => Ok("it is ready".to_owned()),
+        Err(why) => is(why.contains("--advertise-addr"), &why).map(|()| why),
+    });
     assert!(why.contains(&format!("cannot reach this node at {addr}")), "{why}");
 }
 
-/// A replacement, and a member that comes back, under addresses that are wrong in several ways.
+/// Covers replacement nodes and a returning node that advertise several kinds of wrong address.
 #[test]
-fn a_node_that_the_others_cannot_reach_is_not_ready_and_costs_them_nothing() {
-    let _alone = Turn::alone();
+fn unreachable_node_is_not_ready_and_does_not_raise_quorum() {
     let mut nodes = ring::start(3, &[]);
     nodes[2].kill9();
-    // Nobody, no node, another member.
+    // An unused port, a port that is no peer port, and another node's port.
     let ports = [free_port(), nodes[0].http().port(), nodes[1].grpc().port()];
     let wrong =
         ["db-3.invalid:7".to_owned()].into_iter().chain(ports.map(|p| format!("127.0.0.1:{p}")));
@@ -48,7 +45,7 @@ fn a_node_that_the_others_cannot_reach_is_not_ready_and_costs_them_nothing() {
     majority_is(&nodes[..2], 2);
     drop(unreachable);
 
-    // One that counted all along goes on serving.
+    // A node that already counted toward quorums keeps serving.
     nodes[2].restart_as(|setup| setup.env("LALLY_ADVERTISE_ADDR", "db-2.invalid:7"));
     says_unreachable(&nodes[2], "db-2.invalid:7");
     nodes[2].client().add("k", "v").succeeded();
@@ -60,7 +57,7 @@ fn a_node_that_the_others_cannot_reach_is_not_ready_and_costs_them_nothing() {
 }
 
 #[test]
-fn the_last_node_to_stop_is_no_majority_when_it_is_back_alone() {
+fn last_stopped_node_is_no_majority_when_restarted_alone() {
     let mut nodes = ring::start(3, &[]);
     for node in &mut nodes {
         assert_eq!(node.terminate(), Some(0));
@@ -85,9 +82,9 @@ fn the_last_node_to_stop_is_no_majority_when_it_is_back_alone() {
     assert_eq!(nodes[0].client().add_to("k", "w", "all").succeeded().quorum(), (3, 3));
 }
 
-/// After a cluster has been made smaller for good, say.
+/// This happens, for example, after a cluster is shrunk permanently.
 #[test]
-fn a_node_that_is_back_alone_is_a_majority_once_the_others_are_forgotten() {
+fn lone_node_becomes_majority_after_forgetting_peers() {
     let mut nodes = ring::start(2, &[]);
     for node in &mut nodes {
         assert_eq!(node.terminate(), Some(0));

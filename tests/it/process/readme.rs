@@ -1,4 +1,4 @@
-//! What the README and the API reference tell people to type does what they say.
+//! The commands in the README and the API reference work as described.
 //!
 //! The blocks of the README are pasted into two terminals, in order and without a pause. The test waits only where the
 //! README tells its reader to. It replaces ports, `/tmp` and the build. Needs `curl` and
@@ -31,16 +31,16 @@ const PASTED: [(&str, &[&str]); 7] = [
     ("kill", &[]),
 ];
 
-/// The first one runs this test, and `make redis` runs the demo.
+/// README blocks that are skipped: `cargo test` would run this test, and `make redis` runs the demo.
 const NOT_RUN: [&str; 2] = ["cargo test", "make demo"];
 
-/// The lines of a document that begin like this, without comments.
+/// The lines of `document` that start with `begins`, without trailing comments.
 fn lines<'a>(document: &'a str, begins: &'a str) -> impl Iterator<Item = &'a str> {
     let lines = document.lines().filter(move |line| line.starts_with(begins));
     lines.map(|line| line.split("  #").next().unwrap_or_default().trim_end_matches([' ', '&']))
 }
 
-/// Runs a line with these hosts in place of those it names; what it printed.
+/// Runs a `curl` line with each host name replaced by its node's address, and returns the output.
 fn run(line: &str, hosts: &[(&str, &Node)]) -> String {
     let mut line = line.to_owned();
     for (named, node) in hosts {
@@ -69,7 +69,7 @@ fn saves_a_backup(line: &str, node: &Node) {
     assert_eq!(restored.holdings(), node.holdings());
 }
 
-/// The words of a line that runs `lally`, with other places and ports.
+/// The arguments of a `lally` command line, with paths and addresses replaced according to `places`.
 fn words(line: &str, places: &[(&str, String)]) -> Vec<String> {
     let words = line.split_whitespace().skip(1).map(|word| {
         let place = places.iter().find(|(named, _)| word == *named);
@@ -79,7 +79,7 @@ fn words(line: &str, places: &[(&str, String)]) -> Vec<String> {
 }
 
 #[test]
-fn the_backups_of_the_documents_are_made_and_nodes_start_on_them() {
+fn documented_backup_and_restore_commands_work() {
     let node = Setup::new().start_ready();
     node.client().add("k", "v").succeeded();
     let place = tempfile::tempdir().unwrap();
@@ -118,7 +118,7 @@ fn the_backups_of_the_documents_are_made_and_nodes_start_on_them() {
 }
 
 #[test]
-fn the_calls_of_the_reference_succeed_on_one_node() {
+fn documented_api_calls_succeed_on_one_node() {
     let node = Setup::new().start_ready();
     let mut called = 0;
     for document in [API, OPERATIONS] {
@@ -142,7 +142,7 @@ fn the_calls_of_the_reference_succeed_on_one_node() {
 
 #[test]
 #[ignore = "needs redis-cli; run by make test-system"]
-fn every_block_of_the_readme_works_in_order_and_at_the_speed_of_pasting() {
+fn readme_blocks_work_when_pasted_in_order() {
     let dir = tempfile::tempdir().unwrap();
     Terminal::install(&dir.path().join("target/release"));
     fs::create_dir(dir.path().join("tmp")).unwrap();

@@ -1,4 +1,4 @@
-//! A receiver of webhooks: an HTTP server that notes what it gets and answers as it is told.
+//! A webhook receiver: an HTTP server that records requests and replies with a configurable status.
 
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -11,12 +11,12 @@ use ring::hmac;
 use serde_json::Value;
 use tokio_rustls::rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// The status that stands for no answer at all.
+/// A pseudo status that makes the receiver never respond.
 pub const NEVER: u16 = 0;
 
-/// A request as it came.
+/// A request that the receiver got.
 #[derive(Debug, Clone)]
 pub struct Post {
     pub line: String,
@@ -34,7 +34,7 @@ impl Post {
         serde_json::from_str(&self.body).unwrap()
     }
 
-    /// Whether it was signed with this secret, as the reference says.
+    /// Whether the request is signed with `secret`, as `docs/hooks.md` specifies.
     pub fn is_signed_with(&self, secret: &str) -> bool {
         let (time, signature) = self.header("lally-signature").split_once(',').unwrap();
         let (time, signature) =
@@ -63,7 +63,7 @@ impl Receiver {
         Self::serve(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), None)
     }
 
-    /// At the place of one that is gone.
+    /// Starts a receiver on `addr`, to replace one that has stopped.
     pub fn start_at(addr: SocketAddr) -> Self {
         Self::serve(addr, None)
     }
@@ -107,7 +107,7 @@ impl Receiver {
         self.addr
     }
 
-    /// What is answered from now on.
+    /// Sets the status of all further responses.
     pub fn answer(&self, status: u16) {
         self.status.store(status, Ordering::SeqCst);
     }
@@ -116,7 +116,7 @@ impl Receiver {
         self.posts.lock().unwrap().clone()
     }
 
-    /// The keys of what came, each once, sorted.
+    /// The distinct keys of all received changes, sorted.
     pub fn keys(&self) -> Vec<String> {
         let text = |post: &Post| post.json()["key"].as_str().unwrap().to_owned();
         let mut keys: Vec<_> = self.posts().iter().map(text).collect();
@@ -127,7 +127,7 @@ impl Receiver {
 
     /// Waits until exactly these keys came.
     pub fn wait_for(&self, keys: &[String]) {
-        eventually(&format!("{} keys", keys.len()), PATIENCE, || {
+        eventually(&format!("{} keys", keys.len()), TIMEOUT, || {
             let got = self.keys();
             is(got == keys, format!("{} of {}: {got:?}", got.len(), keys.len()))
         });
@@ -135,14 +135,14 @@ impl Receiver {
 }
 
 impl Drop for Receiver {
-    /// Nobody listens afterwards, and what is open breaks off.
+    /// Stops listening and closes all open connections.
     fn drop(&mut self) {
         self.ended.store(true, Ordering::SeqCst);
         TcpStream::connect(self.addr).ok();
         for stream in self.open.lock().unwrap().drain(..) {
             stream.shutdown(Shutdown::Both).ok();
         }
-        eventually("the listener is closed", PATIENCE, || {
+        eventually("the listener is closed", TIMEOUT, || {
             TcpStream::connect(self.addr).map_or(Ok(()), |_| Err("it listens"))
         });
     }

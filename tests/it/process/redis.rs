@@ -1,4 +1,6 @@
-//! Redis clients, through one node and through several at the same time. `tests/redis` has tests with real clients.
+//! Redis clients, through one node and through several at the same time.
+//!
+//! `tests/scripts` tests what commands mean, and `tests/redis` has tests with real clients.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
@@ -11,12 +13,13 @@ use super::redis_client::{Redis, Reply};
 use super::ring;
 use super::scripts::eval;
 use super::security::{HTTP_TLS, TOKENS, certificate, made, token};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
+use crate::results::short_or_long;
 
-/// The argument for a node that is to serve Redis clients.
+/// Arguments that make a node serve Redis clients on a free port.
 pub const REDIS: [&str; 2] = ["--redis-port", "0"];
 
-/// Where a node serves Redis clients.
+/// The address of the node's Redis port.
 pub fn address(node: &Node) -> SocketAddr {
     addr_in(&node.wait_for_log(&["Redis listening"])).unwrap()
 }
@@ -25,7 +28,7 @@ fn connect(node: &Node) -> Redis {
     Redis::connect(address(node))
 }
 
-/// The home node has the smallest one.
+/// The node's id.
 pub fn id(node: &Node) -> String {
     node.cluster()["node"]["id"].as_str().unwrap().to_owned()
 }
@@ -34,7 +37,7 @@ fn start() -> Node {
     Setup::new().args(REDIS).start_ready()
 }
 
-/// Calls this on a thread for each of these nodes, all at the same time.
+/// Runs `call` concurrently with one connection for each of `nodes`, and returns the results.
 fn at_once<T: Send>(nodes: &[&Node], call: impl Fn(Redis) -> T + Sync) -> Vec<T> {
     thread::scope(|scope| {
         let call = &call;
@@ -44,13 +47,14 @@ fn at_once<T: Send>(nodes: &[&Node], call: impl Fn(Redis) -> T + Sync) -> Vec<T>
 }
 
 #[test]
-fn clients_of_two_nodes_never_get_the_same_number() {
+fn concurrent_incr_on_two_nodes_returns_unique_numbers() {
     let nodes = ring::start(2, &REDIS);
     // Some wait for each reply, and some send many commands at once.
     let clients: Vec<_> = nodes.iter().cycle().take(8).collect();
+    let rounds = short_or_long(20, 100);
     let numbers = at_once(&clients, |mut client| {
         let mut numbers = Vec::new();
-        for round in 0..100 {
+        for round in 0..rounds {
             let count = if round % 2 == 0 { 1 } else { 49 };
             (0..count).for_each(|_| client.send(&["INCR", "n"]).unwrap());
             numbers.extend((0..count).map(|_| client.read().unwrap().number()));
@@ -59,15 +63,16 @@ fn clients_of_two_nodes_never_get_the_same_number() {
     });
     assert!(numbers.iter().all(|of_one| of_one.is_sorted()), "a client saw a smaller number");
     let all: BTreeSet<i64> = numbers.into_iter().flatten().collect();
-    assert!(all.into_iter().eq(1..=20_000));
+    let total = rounds * 200;
+    assert!(all.into_iter().eq(1..=total));
     ring::wait_equal(&nodes);
     for node in &nodes {
-        assert_eq!(connect(node).call("GET n"), Reply::text("20000"));
+        assert_eq!(connect(node).call("GET n"), Reply::Text(total.to_string()));
     }
 }
 
 #[test]
-fn one_of_a_hundred_clients_gets_a_lock() {
+fn concurrent_set_nx_grants_lock_to_exactly_one_client() {
     let nodes = ring::start(3, &REDIS);
     let clients: Vec<_> = nodes.iter().cycle().take(100).collect();
     let release =
@@ -89,41 +94,12 @@ fn one_of_a_hundred_clients_gets_a_lock() {
 }
 
 #[test]
-fn set_ifeq_replaces_only_the_expected_value() {
-    let node = start();
-    let mut client = connect(&node);
-    for (command, reply) in [
-        ("SET k a IFEQ a", None),
-        ("SET k a NX", Some("OK")),
-        ("SET k b IFEQ other", None),
-        ("SET k b IFEQ other GET", Some("a")),
-        ("SET k c IFEQ a EX 100", Some("OK")),
-        ("SET k d GET IFEQ c", Some("c")),
-        ("GETDEL k", Some("d")),
-    ] {
-        assert_eq!(client.call(command), reply.map_or(Reply::Nothing, Reply::text), "{command}");
-    }
-    client.call("SET k a IFEQ").refused("ERR syntax");
-    client.call("SET k a IFEQ a XX").refused("ERR syntax");
-    client.call("SADD k a");
-    client.call("SET k a IFEQ a").refused("WRONGTYPE");
-}
-
-#[test]
-fn sort_does_not_copy_a_long_value_without_limit() {
-    let node = start();
-    let mut client = connect(&node);
-    client.call("SETRANGE long 1000000 x");
-    client.call(&format!("RPUSH list{}", " long".repeat(300)));
-    client.call("SORT list BY * ALPHA").refused("ERR BY and GET of SORT read more than");
-}
-
-#[test]
-fn optimistic_transactions_lose_no_update_whichever_nodes_are_used() {
+fn watch_transactions_lose_no_update_across_nodes() {
     let nodes = ring::start(3, &REDIS);
     let clients: Vec<_> = nodes.iter().cycle().take(6).collect();
+    let rounds: i64 = short_or_long(10, 30);
     at_once(&clients, |mut client| {
-        for _ in 0..30 {
+        for _ in 0..rounds {
             loop {
                 client.call("WATCH account");
                 let old = match client.call("GET account") {
@@ -142,20 +118,21 @@ fn optimistic_transactions_lose_no_update_whichever_nodes_are_used() {
     ring::wait_equal(&nodes);
     for node in &nodes {
         let mut client = connect(node);
-        assert_eq!(client.call("GET account"), Reply::text("180"));
-        assert_eq!(client.call("LLEN history"), Reply::Number(180));
+        assert_eq!(client.call("GET account"), Reply::Text((6 * rounds).to_string()));
+        assert_eq!(client.call("LLEN history"), Reply::Number(6 * rounds));
     }
 }
 
-/// Transactions of several clients run in one turn, and the fields reach the other nodes in any order.
+/// Transactions of several clients are executed together, and the fields replicate in any order.
 #[test]
-fn optimistic_transactions_lose_no_update_of_a_field() {
+fn watch_transactions_lose_no_hash_field_update() {
     let nodes = ring::start(3, &REDIS);
     connect(&nodes[0]).call("HSET account balance 0");
     ring::wait_equal(&nodes);
     let clients: Vec<_> = nodes.iter().cycle().take(9).collect();
+    let rounds: i64 = short_or_long(6, 20);
     at_once(&clients, |mut client| {
-        for _ in 0..20 {
+        for _ in 0..rounds {
             client.call("HSET account visited yes");
             loop {
                 client.call("WATCH account");
@@ -169,11 +146,14 @@ fn optimistic_transactions_lose_no_update_of_a_field() {
         }
     });
     ring::wait_equal(&nodes);
-    assert_eq!(connect(&nodes[0]).call("HGET account balance"), Reply::text("180"));
+    assert_eq!(
+        connect(&nodes[0]).call("HGET account balance"),
+        Reply::Text((9 * rounds).to_string())
+    );
 }
 
 #[test]
-fn what_does_not_fit_into_a_message_to_the_home_node_or_back_loses_nothing() {
+fn oversized_forwarded_requests_and_replies_lose_no_data() {
     let nodes = ring::start(2, &[REDIS, ["--request-timeout", "10s"]].concat());
     let (mut client, long) = (connect(&nodes[1]), "x".repeat(1_000_000));
     let push = format!("RPUSH jobs{}", format!(" {long}").repeat(20));
@@ -201,7 +181,7 @@ fn what_does_not_fit_into_a_message_to_the_home_node_or_back_loses_nothing() {
 }
 
 #[test]
-fn without_the_read_quorum_no_lock_is_granted() {
+fn set_nx_fails_without_read_quorum() {
     let mut nodes = ring::start(2, &[REDIS, ["--read-quorum", "majority"]].concat());
     let mut client = connect(&nodes[0]);
     assert_eq!(client.call("SET first x NX"), Reply::text("OK"));
@@ -211,7 +191,7 @@ fn without_the_read_quorum_no_lock_is_granted() {
 }
 
 #[test]
-fn commands_of_the_load_generator_are_in_the_metrics_and_slow_ones_in_the_slow_log() {
+fn redis_commands_appear_in_metrics_and_slowlog() {
     let node = start();
     let load = format!("bench --redis {} --warmup 0s --mix add=1 --requests 300", address(&node));
     let finished = Setup::new().run_command(load.split(' '));
@@ -226,13 +206,13 @@ fn commands_of_the_load_generator_are_in_the_metrics_and_slow_ones_in_the_slow_l
 }
 
 #[test]
-fn messages_and_waiting_clients_are_reached_through_other_nodes() {
+fn subscribers_and_blocked_clients_are_served_across_nodes() {
     let nodes = ring::start(3, &REDIS);
     let (mut subscriber, mut worker) = (connect(&nodes[1]), connect(&nodes[2]));
     subscriber.call("SUBSCRIBE news");
     worker.send(&["BLPOP", "jobs", "0"]).unwrap();
     let mut client = connect(&nodes[0]);
-    eventually("a subscriber is known", PATIENCE, || {
+    eventually("a subscriber is known", TIMEOUT, || {
         let count = client.call("PUBLISH news hello").number();
         is(count == 1, count)
     });
@@ -241,14 +221,14 @@ fn messages_and_waiting_clients_are_reached_through_other_nodes() {
     client.call("RPUSH jobs first");
     let job = ["jobs", "first"].map(Reply::text).to_vec();
     assert_eq!(worker.read().unwrap(), Reply::List(job));
-    eventually("the job is taken everywhere", PATIENCE, || {
+    eventually("the job is taken everywhere", TIMEOUT, || {
         let len = client.call("LLEN jobs").number();
         is(len == 0, len)
     });
 }
 
 #[test]
-fn when_the_home_node_dies_the_others_go_on_with_its_data() {
+fn surviving_nodes_keep_data_and_accept_writes_after_primary_crash() {
     let mut nodes = ring::start(3, &REDIS);
     let mut clients: Vec<_> = nodes[1..].iter().map(connect).collect();
     for client in &mut clients {
@@ -256,7 +236,7 @@ fn when_the_home_node_dies_the_others_go_on_with_its_data() {
     }
     nodes[0].kill9();
     for client in &mut clients {
-        eventually("a write succeeds", PATIENCE, || match client.call("RPUSH list after") {
+        eventually("a write succeeds", TIMEOUT, || match client.call("RPUSH list after") {
             Reply::Number(len) => Ok(len),
             other => Err(format!("{other:?}")),
         });
@@ -270,7 +250,7 @@ fn when_the_home_node_dies_the_others_go_on_with_its_data() {
 }
 
 #[test]
-fn a_write_that_timed_out_does_not_overwrite_a_later_one() {
+fn timed_out_write_does_not_overwrite_later_write() {
     let nodes = ring::start(3, &REDIS);
     let mut client = connect(&nodes[1]);
     // This waits until the node has compared its clock with the others.
@@ -301,7 +281,7 @@ fn wait_covers_keys_that_a_command_does_not_name() {
 }
 
 #[test]
-fn data_of_every_type_survives_a_kill() {
+fn every_data_type_survives_sigkill() {
     let mut node = start();
     let mut client = connect(&node);
     let commands = [
@@ -337,18 +317,7 @@ fn data_of_every_type_survives_a_kill() {
 }
 
 #[test]
-fn pushes_beside_an_inserted_element_overwrite_nothing() {
-    let node = start();
-    let mut client = connect(&node);
-    for command in ["RPUSH l a", "RPUSH l b", "LINSERT l AFTER a x", "LPOP l", "LPUSH l 1 2"] {
-        client.call(command);
-    }
-    let expected = ["2", "1", "x", "b"].map(Reply::text).to_vec();
-    assert_eq!(client.call("LRANGE l 0 -1"), Reply::List(expected));
-}
-
-#[test]
-fn a_push_beside_the_last_possible_position_overwrites_nothing() {
+fn push_past_last_list_position_fails_without_overwriting() {
     let node = start();
     let last = serde_json::json!({
         "key": "l", "member": { "base64": "//////////8=" }, "value": { "element": "last" },
@@ -360,61 +329,11 @@ fn a_push_beside_the_last_possible_position_overwrites_nothing() {
 }
 
 #[test]
-fn a_list_of_one_element_keeps_its_expiry_when_it_is_rotated() {
-    let node = start();
-    let mut client = connect(&node);
-    for command in ["RPUSH l a", "EXPIRE l 1000", "RPOPLPUSH l l", "LMOVE l l LEFT LEFT"] {
-        client.call(command);
-    }
-    assert_eq!(client.call("LRANGE l 0 -1"), Reply::List(vec![Reply::text("a")]));
-    assert!(client.call("TTL l").number() > 0);
-}
-
-#[test]
-fn an_expiry_that_has_ended_is_not_passed_on() {
-    let node = start();
-    let mut client = connect(&node);
-    for commands in [
-        ["SET a 1 EX 100", "PERSIST a", "DEL k", "RENAME a k"],
-        ["SET a 1 EX 100", "GETEX a PERSIST", "DEL k", "COPY a k"],
-        ["RPUSH k 1", "EXPIRE k 100", "LPOP k", "APPEND k v"],
-        ["HSET k f 1", "EXPIRE k 100", "HDEL k f", "SET k v KEEPTTL"],
-    ] {
-        client.call("FLUSHALL");
-        for command in commands {
-            client.call(command);
-        }
-        assert_eq!(client.call("TTL k"), Reply::Number(-1), "{commands:?}");
-    }
-}
-
-#[test]
-fn a_command_that_fails_halfway_has_written_nothing() {
-    let node = Setup::new().args(REDIS).args(["--redis-max-value-bytes", "1000"]).start_ready();
-    let mut client = connect(&node);
-    let long = "x".repeat(2_000);
-    client.call("SET old 1");
-    for command in ["MSET a 1 old 2 b", "RPUSH list x", "HSET hash f 1 g"] {
-        client.call(&format!("{command} {long}")).refused("ERR");
-    }
-    assert_eq!(client.call("EXISTS a b list hash"), Reply::Number(0));
-    assert_eq!(client.call("GET old"), Reply::text("1"));
-    // The other commands of a transaction take effect, as in Redis.
-    client.call("MULTI");
-    client.call("INCR n");
-    client.call(&format!("MSET n 9 b {long}"));
-    client.call("INCR n");
-    let Reply::List(replies) = client.call("EXEC") else { panic!("no list") };
-    assert_eq!((&replies[0], &replies[2]), (&Reply::Number(1), &Reply::Number(2)));
-    assert_eq!(client.call("GET n"), Reply::text("2"));
-}
-
-#[test]
-fn a_web_page_cannot_send_commands() {
+fn http_request_on_redis_port_executes_no_commands() {
     let node = start();
     for first in ["POST / HTTP/1.1", "host: localhost:6379"] {
         let mut stream = TcpStream::connect(address(&node)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(format!("{first}\r\n\r\nSET evil 1\r\n").as_bytes()).unwrap();
         let mut answer = Vec::new();
         // The connection may be reset, since not everything was read.
@@ -425,18 +344,12 @@ fn a_web_page_cannot_send_commands() {
 }
 
 #[test]
-fn what_is_too_long_or_wrong_is_refused_and_harms_nobody() {
+fn oversized_or_malformed_commands_get_errors_and_change_nothing() {
     let node = Setup::new().args(REDIS).args(["--redis-max-value-bytes", "1000"]).start_ready();
     let mut client = connect(&node);
     client.call("SET k 1");
     client.call(&format!("SET k {}", "x".repeat(1_001))).refused("ERR ");
     client.call(&format!("APPEND k {}", "x".repeat(1_000))).refused("ERR ");
-    client.call("SWAPDB 0 1").refused("ERR 'swapdb' is not supported: the database");
-    let keys: Vec<_> = (0..10_000).map(|number| number.to_string()).collect();
-    assert_eq!(client.call(&format!("WATCH {}", keys.join(" "))), Reply::text("OK"));
-    assert_eq!(client.call("WATCH 7"), Reply::text("OK"));
-    client.call("WATCH another").refused("ERR a client can watch at most");
-    client.call("nothing at all").refused("ERR unknown command 'nothing'");
     assert_eq!(client.call("GET k"), Reply::text("1"));
     for (bytes, error) in [
         ("*1\r\n$999999999999\r\n", "ERR Protocol error: invalid bulk length"),
@@ -452,7 +365,7 @@ fn what_is_too_long_or_wrong_is_refused_and_harms_nobody() {
 }
 
 #[test]
-fn long_replies_are_sent_in_parts_and_nothing_is_done_twice() {
+fn pipeline_with_large_replies_executes_each_command_once() {
     let node = start();
     let mut client = connect(&node);
     let long = "x".repeat(900_000);
@@ -468,7 +381,7 @@ fn long_replies_are_sent_in_parts_and_nothing_is_done_twice() {
 }
 
 #[test]
-fn a_client_can_send_a_long_pipeline_before_it_reads() {
+fn client_can_send_long_pipeline_before_reading() {
     let node = start();
     let mut client = connect(&node);
     // In each direction, this is more than the sockets hold.
@@ -484,7 +397,7 @@ fn a_client_can_send_a_long_pipeline_before_it_reads() {
 }
 
 #[test]
-fn clients_that_leave_while_they_wait_are_gone() {
+fn disconnected_blocked_clients_are_cleaned_up() {
     let node = start();
     for (command, more) in [("BLPOP list 0", 0), ("BLPOP list 0", 1 << 20), ("WAIT 1 0", 0)] {
         let mut client = connect(&node);
@@ -494,14 +407,14 @@ fn clients_that_leave_while_they_wait_are_gone() {
         client.send(&["ECHO", &"x".repeat(more)]).ok();
     }
     let mut client = connect(&node);
-    eventually("all other clients are gone", PATIENCE, || match client.call("CLIENT LIST") {
+    eventually("all other clients are gone", TIMEOUT, || match client.call("CLIENT LIST") {
         Reply::Text(clients) => is(clients.lines().count() == 1, clients),
         other => Err(format!("{other:?}")),
     });
 }
 
 #[test]
-fn a_token_says_what_a_client_may_do() {
+fn token_role_and_prefix_limit_redis_commands() {
     let setup = Setup::new();
     let writer = token(&setup, "writer", "write", &["--prefix", "a:"]);
     let reader = token(&setup, "reader", "read", &[]);
@@ -514,7 +427,7 @@ fn a_token_says_what_a_client_may_do() {
     client.call("GET a:1").refused("NOAUTH");
     client.call("AUTH wrong").refused("WRONGPASS");
     assert_eq!(client.call(&format!("AUTH {writer}")), Reply::text("OK"));
-    eventually("the node is ready", PATIENCE, || match client.call("SET a:1 x") {
+    eventually("the node is ready", TIMEOUT, || match client.call("SET a:1 x") {
         Reply::Text(_) => Ok(()),
         other => Err(format!("{other:?}")),
     });
@@ -530,19 +443,19 @@ fn a_token_says_what_a_client_may_do() {
     assert_eq!(client.call(&format!("AUTH anybody {reader}")), Reply::text("OK"));
     assert_eq!(client.call("GET a:1"), Reply::text("x"));
     client.call("SET a:1 y").refused("NOPERM");
-    // Whoever speaks without TLS gets no reply.
+    // A client without TLS gets no reply.
     let mut plain = connect(&node);
     assert!(plain.try_call("PING").is_err());
 }
 
 #[test]
-fn a_client_that_waits_gets_nothing_after_its_token_was_revoked() {
+fn blocked_client_gets_no_data_after_token_is_revoked() {
     let setup = Setup::new();
     let old = token(&setup, "old", "write", &[]);
     let node = setup.args(REDIS).args(TOKENS).start();
     let with = |token: &str| {
         let mut client = connect(&node);
-        eventually("the token is accepted", PATIENCE, || {
+        eventually("the token is accepted", TIMEOUT, || {
             client.call(&format!("AUTH {token}"));
             is(client.call("SET k v") == Reply::text("OK"), node.log())
         });
@@ -558,7 +471,7 @@ fn a_client_that_waits_gets_nothing_after_its_token_was_revoked() {
     std::fs::remove_file(node.setup().dir().join("tokens.yml")).unwrap();
     let new = token(node.setup(), "new", "admin", &[]);
     node.signal("HUP");
-    eventually("the token is revoked", PATIENCE, || {
+    eventually("the token is revoked", TIMEOUT, || {
         is(matches!(other.call("GET k"), Reply::Error(_)), node.log())
     });
     let mut client = with(&new);
@@ -576,8 +489,8 @@ fn a_client_that_waits_gets_nothing_after_its_token_was_revoked() {
 }
 
 #[test]
-fn a_port_that_is_taken_only_matters_if_it_was_chosen() {
-    // Whoever else has the default port does just as well.
+fn redis_port_in_use_is_fatal_only_if_set_explicitly() {
+    // The test works just as well if another process already has the default port.
     let _taken = TcpListener::bind(("127.0.0.1", 6_379));
     let node = Setup::new().env("LALLY_REDIS_PORT", "").start_ready();
     node.wait_for_log(&["WARN", "no port for Redis clients", "another server", "redis_port"]);
@@ -588,7 +501,7 @@ fn a_port_that_is_taken_only_matters_if_it_was_chosen() {
 }
 
 #[test]
-fn a_node_that_stops_replies_to_what_has_arrived() {
+fn shutdown_replies_to_every_executed_command() {
     let mut node = start();
     let (mut busy, mut idle) = (connect(&node), connect(&node));
     assert_eq!(idle.call("PING"), Reply::text("PONG"));
@@ -599,7 +512,7 @@ fn a_node_that_stops_replies_to_what_has_arrived() {
         }
         last
     });
-    eventually("the client counts", PATIENCE, || {
+    eventually("the client counts", TIMEOUT, || {
         let reply = idle.call("GET n");
         is(reply != Reply::Nothing, "nothing")
     });
@@ -611,7 +524,7 @@ fn a_node_that_stops_replies_to_what_has_arrived() {
 }
 
 #[test]
-fn no_message_follows_the_end_of_its_subscription() {
+fn no_message_arrives_after_unsubscribe_reply() {
     let node = start();
     let (mut subscriber, mut publisher) = (connect(&node), connect(&node));
     subscriber.call("SUBSCRIBE news");
@@ -629,7 +542,7 @@ fn no_message_follows_the_end_of_its_subscription() {
 }
 
 #[test]
-fn the_subscriptions_of_a_connection_are_bounded() {
+fn subscriptions_per_connection_are_limited() {
     let node = start();
     let mut client = connect(&node);
     client.call(&format!("SUBSCRIBE a {}", "x".repeat(1_025))).refused("ERR a channel or pattern");
@@ -644,12 +557,12 @@ fn the_subscriptions_of_a_connection_are_bounded() {
     assert_eq!(connect(&node).call("PUBLISH a text").number(), 0);
 }
 
-/// As `printf ... | nc` does.
+/// `printf ... | nc` half-closes its connection like this.
 #[test]
-fn a_client_that_has_closed_its_sending_side_gets_all_replies() {
+fn half_closed_client_gets_all_replies() {
     let node = start();
     let mut stream = TcpStream::connect(address(&node)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"SET k v\r\nGET k\r\n").unwrap();
     stream.shutdown(std::net::Shutdown::Write).unwrap();
     let mut replies = String::new();

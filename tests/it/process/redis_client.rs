@@ -1,9 +1,9 @@
-//! A Redis client that is so plain that each reply can be checked.
+//! A minimal Redis client that exposes every reply to the test.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use super::wait::PATIENCE;
+use super::wait::TIMEOUT;
 
 /// What a server replies.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,12 +28,18 @@ impl Reply {
         }
     }
 
-    /// Panics unless it is an error that begins with this.
+    /// Panics unless the reply is an error that starts with `beginning`.
     #[track_caller]
     pub fn refused(self, beginning: &str) {
         let is_refused = matches!(&self, Self::Error(text) if text.starts_with(beginning));
         assert!(is_refused, "not {beginning}: {self:?}");
     }
+}
+
+/// Encodes a command as a RESP array.
+pub fn encode(arguments: &[&str]) -> String {
+    let strings = arguments.iter().map(|text| format!("${}\r\n{text}\r\n", text.len()));
+    format!("*{}\r\n{}", arguments.len(), strings.collect::<String>())
 }
 
 pub struct Redis<S: Read + Write = TcpStream>(BufReader<S>);
@@ -44,9 +50,9 @@ impl Redis {
     }
 
     pub fn try_connect(addr: SocketAddr) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&addr, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        let stream = TcpStream::connect_timeout(&addr, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         stream.set_nodelay(true)?;
         Ok(Self::over(stream))
     }
@@ -69,9 +75,7 @@ impl<S: Read + Write> Redis<S> {
     }
 
     pub fn send(&mut self, arguments: &[&str]) -> io::Result<()> {
-        let strings = arguments.iter().map(|text| format!("${}\r\n{text}\r\n", text.len()));
-        let command = format!("*{}\r\n{}", arguments.len(), strings.collect::<String>());
-        self.send_bytes(command.as_bytes())
+        self.send_bytes(encode(arguments).as_bytes())
     }
 
     pub fn send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {

@@ -5,13 +5,13 @@ use std::thread;
 use serde_json::json;
 
 use super::node::{Node, Setup};
-use super::one_server::{MAJORITY, connect, three, wait_home, wait_writable};
+use super::one_server::{MAJORITY, connect, three, wait_primary, wait_writable};
 use super::redis::REDIS;
 use super::redis_client::{Redis, Reply};
 use super::ring;
 use super::security::{TOKENS, token};
 
-/// A reply as words. Panics if it has an error.
+/// Flattens a reply into space-separated words. Panics if it contains an error.
 #[track_caller]
 pub fn words(reply: Reply) -> String {
     match reply {
@@ -29,7 +29,7 @@ pub fn run(client: &mut Redis, commands: &str) -> String {
     commands.split(',').fold(String::new(), |_, command| words(client.call(command)))
 }
 
-/// A connection that has run these commands.
+/// Connects to `node`, runs the comma-separated `commands`, and returns the connection.
 pub fn after(node: &Node, commands: &str) -> Redis {
     let mut client = connect(node);
     run(&mut client, commands);
@@ -41,7 +41,7 @@ pub fn next(client: &mut Redis) -> String {
     words(client.read().unwrap())
 }
 
-/// Each of these subscribers of `__keyevent*` gets exactly these events next.
+/// Asserts that each `__keyevent*` subscriber receives exactly these comma-separated events next.
 #[track_caller]
 fn expect_events(subscribers: &mut [Redis], events: &str) {
     for subscriber in subscribers {
@@ -52,7 +52,7 @@ fn expect_events(subscribers: &mut [Redis], events: &str) {
 }
 
 #[test]
-fn a_subscriber_on_any_node_gets_each_event_once_also_after_a_failover() {
+fn keyspace_events_arrive_once_on_every_node_even_after_failover() {
     let mut nodes = three(&[]);
     let mut writer = after(&nodes[1], "CONFIG SET notify-keyspace-events EA");
     let mut all: Vec<_> = nodes.iter().map(|it| after(it, "PSUBSCRIBE __keyevent*")).collect();
@@ -68,7 +68,7 @@ fn a_subscriber_on_any_node_gets_each_event_once_also_after_a_failover() {
         run(&mut writer, commands);
         expect_events(&mut all, events);
     }
-    // It is written again before the node looks for expired keys.
+    // The key is written again before the node scans for expired keys.
     run(&mut writer, "SET e 1 PX 1");
     while run(&mut writer, "SETNX e 2") == "0" {}
     expect_events(&mut all, "set e,expire e,expired e,set e");
@@ -81,13 +81,13 @@ fn a_subscriber_on_any_node_gets_each_event_once_also_after_a_failover() {
         expect_events(&mut all, "set web,incrby web,expire web,del web");
     }
     nodes[0].kill9();
-    wait_home(&nodes[1..]);
+    wait_primary(&nodes[1..]);
     run(&mut writer, "SET last 1 PX 1");
     expect_events(&mut all[1..], "set last,expire last,expired last");
 }
 
 #[test]
-fn events_stay_on_after_a_restart_and_an_eviction_is_reported() {
+fn keyspace_event_setting_survives_restart_and_reports_eviction() {
     let cache = ["--max-memory", "2MiB", "--eviction", "volatile-lru"];
     let mut node = Setup::new().args(REDIS).args(cache).start_ready();
     after(&node, "CONFIG SET notify-keyspace-events Eem,FLUSHALL");
@@ -102,7 +102,7 @@ fn events_stay_on_after_a_restart_and_an_eviction_is_reported() {
 }
 
 #[test]
-fn a_token_with_prefixes_learns_only_of_its_own_keys() {
+fn prefix_token_gets_events_only_for_its_own_keys() {
     let setup = Setup::new().args(REDIS);
     let (admin, app) =
         (token(&setup, "admin", "admin", &[]), token(&setup, "app", "read", &["--prefix", "app:"]));
@@ -118,7 +118,7 @@ fn a_token_with_prefixes_learns_only_of_its_own_keys() {
 }
 
 #[test]
-fn every_change_invalidates_the_caches_of_other_nodes() {
+fn every_change_invalidates_client_caches_on_other_nodes() {
     let mut nodes = three(&["--write-quorum", "all"]);
     let (mut cache, mut writer) =
         (after(&nodes[1], "HELLO 3,CLIENT TRACKING ON"), connect(&nodes[2]));
@@ -162,7 +162,7 @@ fn every_change_invalidates_the_caches_of_other_nodes() {
 }
 
 #[test]
-fn a_read_that_races_with_a_write_is_never_cached_for_good() {
+fn read_racing_with_write_never_stays_stale_in_client_cache() {
     let nodes = three(&["--worker-threads", "4"]);
     let mut cache = after(&nodes[1], "HELLO 3,CLIENT TRACKING ON");
     let (mut http, mut writer) = (nodes[2].client(), connect(&nodes[0]));
@@ -190,7 +190,7 @@ fn a_read_that_races_with_a_write_is_never_cached_for_good() {
 }
 
 #[test]
-fn a_node_without_a_home_node_invalidates_everything() {
+fn losing_primary_invalidates_whole_client_cache() {
     let mut nodes = ring::start(2, &[&REDIS[..], &MAJORITY].concat());
     wait_writable(&mut connect(&nodes[1]));
     let mut cache = after(&nodes[1], "HELLO 3,CLIENT TRACKING ON,GET k");
@@ -199,7 +199,7 @@ fn a_node_without_a_home_node_invalidates_everything() {
 }
 
 #[test]
-fn shard_channels_and_monitors_cover_the_cluster() {
+fn shard_channels_and_monitor_cover_whole_cluster() {
     let nodes = three(&[]);
     let (mut shard, mut plain) =
         (after(&nodes[1], "SSUBSCRIBE news"), after(&nodes[1], "PSUBSCRIBE *"));

@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 use super::node::Node;
 use super::redis::address;
 use super::redis_client::{Redis, Reply};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 use crate::simulation::redis_checks::{Event, History, Promises, What};
 
 const CLIENTS_PER_NODE: usize = 2;
@@ -46,7 +46,7 @@ pub struct Load {
 struct Target {
     site: u8,
     addr: SocketAddr,
-    /// Tells a restarted node from its previous process.
+    /// When the target was added. Distinguishes a restarted node from its previous process.
     added: Instant,
 }
 
@@ -56,12 +56,12 @@ struct Request {
     commands: Vec<Vec<String>>,
 }
 
-/// Ends the clients, also if the test panics.
+/// Stops the clients on drop, even if the test panics.
 struct EndOnDrop<'a>(&'a AtomicBool);
 
 struct Client<'a> {
     load: &'a Load,
-    /// It uses this node, or the next one that is up.
+    /// The index of the node that this client uses. If that node is down, it uses the next one.
     preferred: usize,
     connection: Option<(Target, Redis)>,
 }
@@ -85,7 +85,7 @@ impl Load {
         self.targets.lock()[site] = Some(Target { site: site.try_into().unwrap(), addr, added });
     }
 
-    /// Call this before a node is told to stop. Only the requests that are on their way to it may fail.
+    /// Moves clients away from a node. Call it before stopping the node: only requests in flight to it may fail.
     pub fn remove(&self, site: usize) {
         self.targets.lock()[site] = None;
         self.history.note_stop(site.try_into().unwrap(), self.start.elapsed());
@@ -109,16 +109,16 @@ impl Load {
         self.history.answered()
     }
 
-    /// Waits until some hundred more requests have succeeded.
+    /// Waits until 300 more requests have succeeded.
     pub fn wait_for_progress(&self) {
         let wanted = self.answered() + 300;
-        eventually("the clients make progress", PATIENCE, || {
+        eventually("the clients make progress", TIMEOUT, || {
             let answered = self.answered();
             is(answered >= wanted, format!("{answered} of {wanted} answers"))
         });
     }
 
-    /// Empties the queue, reads through each node, and returns the broken promises. The cluster must be healthy.
+    /// Drains the queue, reads through each node, and returns the violated guarantees. The cluster must be healthy.
     pub fn check(&self, promises: Promises) -> Vec<String> {
         let mut client = Client::new(self, 0);
         let pops: Vec<_> = (0..PIPELINE).map(|_| Request::pop()).collect();
@@ -189,7 +189,7 @@ impl Request {
         Self::new(What::Sum, &[&["MGET", "a", "b", "c"]])
     }
 
-    /// What a client does next: it reads a job that it has popped, and releases a lock that it may hold.
+    /// The client's next request, if any: it reads a job that it popped, or releases a lock that it may hold.
     fn follow_up(&self, result: Option<i64>) -> Option<Self> {
         match (self.what, result) {
             (What::Pop, Some(id @ 1..)) => {
@@ -271,7 +271,7 @@ impl<'a> Client<'a> {
     }
 }
 
-/// The sum of the numbers in a reply, in which `OK` counts as 1. Or its error.
+/// The sum of the numbers in a reply, where `OK` counts as 1. Returns `Err` for an error reply.
 fn value(reply: &Reply) -> Result<i64, String> {
     match reply {
         Reply::Text(text) if text == "OK" => Ok(1),

@@ -8,7 +8,7 @@ use super::client::{Reply, open, read_head, request};
 use super::node::{Node, Setup};
 use super::redis::address;
 use super::security::{TOKENS, token};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
 /// A node, and a token. A node without tokens ignores it.
 #[derive(Clone, Copy)]
@@ -24,7 +24,7 @@ impl Caller<'_> {
         self.send("GET", path, "").succeeded().json()
     }
 
-    /// The replies to commands that are separated by semicolons.
+    /// Runs semicolon-separated commands through `POST /redis` and returns their replies.
     fn run(self, commands: &str) -> Value {
         let commands: Vec<Vec<_>> =
             commands.split_terminator(';').map(|it| it.split(' ').collect()).collect();
@@ -32,7 +32,7 @@ impl Caller<'_> {
         self.send("POST", "/redis", &body).succeeded().json()["replies"].take()
     }
 
-    /// The same on one line. A text has only its first word, and at most ten characters.
+    /// Runs commands and returns their replies on one line. Strings are cut to their first word, at most 10 chars.
     fn brief(self, commands: &str) -> String {
         let brief = |reply: &Value| match [reply, &reply["error"], &reply["simple"]]
             .into_iter()
@@ -57,7 +57,7 @@ impl Caller<'_> {
         }
     }
 
-    /// The messages, until the node ends the response.
+    /// Subscribes through `/subscribe`, and yields messages until the node ends the response.
     fn subscribe(self, query: &str) -> impl Iterator<Item = Value> + use<> {
         let (addr, token) = (self.0.http(), format!("Bearer {}", self.1));
         let headers = [("authorization", token.as_str()), ("connection", "close")];
@@ -89,7 +89,7 @@ fn sum<'a>(rows: impl IntoIterator<Item = &'a Value>, field: &str) -> u64 {
 }
 
 #[test]
-fn each_command_gets_one_reply_and_none_blocks_or_subscribes() {
+fn redis_endpoint_replies_once_per_command_and_never_blocks() {
     let node = Setup::new().start_ready();
     let me = Caller(&node, "none");
     assert_eq!(node.cluster()["node"]["redis_addr"], Value::Null);
@@ -131,7 +131,7 @@ fn each_command_gets_one_reply_and_none_blocks_or_subscribes() {
 }
 
 #[test]
-fn requests_and_replies_have_limits_and_other_sites_are_refused() {
+fn redis_endpoint_enforces_limits_and_rejects_cross_site_requests() {
     let node = Setup::new().start_ready();
     let me = Caller(&node, "none");
     for commands in [
@@ -162,7 +162,7 @@ fn requests_and_replies_have_limits_and_other_sites_are_refused() {
 }
 
 #[test]
-fn tokens_and_the_policy_limit_commands_subscriptions_and_figures() {
+fn tokens_and_policy_restrict_commands_subscriptions_and_statistics() {
     let setup = Setup::new().yaml("policy: [{refuse: get, keys: 'app:secret'}]");
     let tokens = [
         token(&setup, "reader", "read", &[]),
@@ -244,13 +244,13 @@ pub fn check_partitioned(nodes: &[Node]) {
         Some(json!({"channel": "news.1", "pattern": "news.*", "message": "hello"}))
     );
     drop(messages);
-    eventually("the subscriber is gone", PATIENCE, || is(other.brief("PUBSUB NUMPAT") == "0", ""));
+    eventually("the subscriber is gone", TIMEOUT, || is(other.brief("PUBSUB NUMPAT") == "0", ""));
 
     for caller in [me, other] {
         caller.run(&format!("SELECT 9;{}FLUSHDB", "STRLEN hot;".repeat(1_000)));
     }
     let third = Caller(&nodes[2], "none");
-    eventually("a third node has the figures of all", PATIENCE, || {
+    eventually("a third node has the figures of all", TIMEOUT, || {
         let (activity, history) = (third.get("/activity"), third.get("/history"));
         let is_hot = row(&activity["hot_keys"], "key", "hot")["db"] == 9;
         is(is_hot && row(&activity["commands"], "name", "strlen")["calls"] == 2_000, &activity)?;
@@ -259,6 +259,6 @@ pub fn check_partitioned(nodes: &[Node]) {
         let cluster = third.get("/cluster");
         let members = || rows(&cluster["members"]).chain([&cluster["node"]]);
         let is_named = |node| members().any(|it| it["redis_addr"] == address(node).to_string());
-        is(nodes.iter().all(is_named) && sum(members(), "home_partitions") == 4_096, &cluster)
+        is(nodes.iter().all(is_named) && sum(members(), "primary_partitions") == 4_096, &cluster)
     });
 }

@@ -7,10 +7,10 @@ use serde_json::json;
 
 use super::node::{Node, Setup};
 use super::redis::{REDIS, address};
-use super::redis_client::{Redis, Reply};
+use super::redis_client::{Redis, Reply, encode};
 use super::ring;
 use super::security::{TOKENS, token};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
 /// Examples for every command that names keys. `K` is the key that the rules are about, and `O` another one with the same
 /// content. Each group begins with the command that creates them, and whether `K` is read, written, or both.
@@ -118,7 +118,7 @@ const WITHOUT_EXAMPLES: &str = "function fcall fcall_ro \
     client command info config time cluster slowlog latency role lastsave module acl readonly readwrite \
     spublish ssubscribe sunsubscribe monitor restore restore-asking sentinel replconf sync";
 
-/// Two nodes with different rules. Node `n` refuses to read `secret{n}:*` and to change `frozen{n}:*`. One is the home node.
+/// Starts two nodes with different policies. Node `n` rejects reads of `secret{n}:*` and writes to `frozen{n}:*`.
 fn with_different_policies() -> Vec<Node> {
     let setup = |n: usize| {
         Setup::new().args(REDIS).yaml(&format!(
@@ -133,26 +133,29 @@ fn with_different_policies() -> Vec<Node> {
     nodes
 }
 
-/// The reply to a command: sent as it is, in a transaction, or in a script that does not declare its keys.
+/// Sends the commands in one write, and returns their replies.
+fn pipeline(client: &mut Redis, commands: &[impl AsRef<str>]) -> Vec<Reply> {
+    let encoded = commands.iter().map(|it| encode(&it.as_ref().split(' ').collect::<Vec<_>>()));
+    client.send_bytes(encoded.collect::<String>().as_bytes()).unwrap();
+    commands.iter().map(|_| client.read().unwrap()).collect()
+}
+
+/// Sends a command and returns its reply. `how` is `plain`, `multi`, or `script` (without declared keys).
 fn wrapped(client: &mut Redis, how: &str, command: &str) -> Reply {
     match how {
         "multi" => {
-            client.call("multi");
-            client.call(command);
-            let Reply::List(mut replies) = client.call("exec") else { panic!("{command}") };
-            replies.remove(0)
+            let replies = pipeline(client, &["multi", command, "exec"]);
+            let Reply::List(executed) = &replies[2] else { panic!("{command}") };
+            executed[0].clone()
         }
         "script" => client.call(&format!("eval return(redis.call(unpack(ARGV))) 0 {command}")),
-        _ => {
-            let reply = client.call(command);
-            client.call("unwatch");
-            reply
-        }
+        _ if command.starts_with("watch") => pipeline(client, &[command, "unwatch"]).remove(0),
+        _ => client.call(command),
     }
 }
 
 #[test]
-fn every_command_obeys_the_policy_of_the_node_that_was_called_however_it_is_wrapped() {
+fn every_command_obeys_coordinator_policy_even_in_multi_or_script() {
     let nodes = with_different_policies();
     let mut clients: Vec<_> = nodes.iter().map(|node| Redis::connect(address(node))).collect();
     let (mut number, mut tested) = (0, WITHOUT_EXAMPLES.split(' ').collect::<BTreeSet<_>>());
@@ -161,17 +164,22 @@ fn every_command_obeys_the_policy_of_the_node_that_was_called_however_it_is_wrap
             tested.insert(example.split(' ').next().unwrap());
             let ways =
                 if example == "watch K" { &["plain"][..] } else { &["plain", "multi", "script"] };
-            for (how, called) in ways.iter().flat_map(|how| [(how, 0), (how, 1)]) {
-                for (kind, is_refused) in
-                    [("secret", does.contains('r')), ("frozen", does.contains('w'))]
-                {
-                    number += 1;
-                    let (key, other) = (format!("{kind}{called}:{number}"), format!("o{number}"));
-                    let command = example.replace('K', &key).replace('O', &other);
-                    for key in [&key, &other] {
-                        let created = clients[1 - called].call(&create.replace('K', key));
-                        assert!(!matches!(created, Reply::Error(_)), "{create}: {created:?}");
+            for called in [0, 1] {
+                let (mut creates, mut cases) = (Vec::new(), Vec::new());
+                for how in ways {
+                    for (kind, access) in [("secret", 'r'), ("frozen", 'w')] {
+                        number += 1;
+                        let (key, other) =
+                            (format!("{kind}{called}:{number}"), format!("o{number}"));
+                        creates.extend([&key, &other].map(|key| create.replace('K', key)));
+                        let command = example.replace('K', &key).replace('O', &other);
+                        cases.push((how, command, does.contains(access)));
                     }
+                }
+                for created in pipeline(&mut clients[1 - called], &creates) {
+                    assert!(!matches!(created, Reply::Error(_)), "{create}: {created:?}");
+                }
+                for (how, command, is_refused) in cases {
                     match wrapped(&mut clients[called], how, &command) {
                         Reply::Error(text) if text.starts_with("NOPERM refused by the policy") => {
                             assert!(is_refused, "{how} {command}: {text}");
@@ -190,7 +198,7 @@ fn every_command_obeys_the_policy_of_the_node_that_was_called_however_it_is_wrap
 }
 
 #[test]
-fn a_refused_command_changes_nothing_and_does_not_fail_its_neighbours() {
+fn rejected_command_changes_nothing_and_rest_of_pipeline_succeeds() {
     let nodes = with_different_policies();
     for called in [0, 1] {
         let [mut client, mut other] =
@@ -210,7 +218,7 @@ fn a_refused_command_changes_nothing_and_does_not_fail_its_neighbours() {
 }
 
 #[test]
-fn a_rule_for_increments_or_expiries_covers_all_their_commands() {
+fn increment_and_expire_rules_cover_all_related_commands() {
     let policy = "policy: [{refuse: [increment, expire]}]";
     let node = Setup::new().args(REDIS).yaml(policy).start_ready();
     let mut client = Redis::connect(address(&node));
@@ -224,7 +232,7 @@ fn a_rule_for_increments_or_expiries_covers_all_their_commands() {
 }
 
 #[test]
-fn the_audit_hook_of_the_node_that_was_called_sees_what_a_script_reads() {
+fn coordinator_audit_hook_sees_script_reads() {
     let nodes = with_different_policies();
     for (number, node) in nodes.iter().enumerate() {
         let key = format!("audited{number}");
@@ -234,7 +242,7 @@ fn the_audit_hook_of_the_node_that_was_called_sees_what_a_script_reads() {
 }
 
 #[test]
-fn no_http_call_shows_a_value_that_the_policy_hides() {
+fn no_http_call_reveals_value_hidden_by_policy() {
     let node = Setup::new().yaml("policy: [{refuse: get, keys: 'secret:*'}]").start_ready();
     let mut client = node.client();
     client.add("secret:1", "4711").succeeded();
@@ -249,10 +257,10 @@ fn no_http_call_shows_a_value_that_the_policy_hides() {
     assert_eq!(client.remove("secret:1").succeeded().value(), None);
 }
 
-/// A client with this token, when the node is ready for it.
+/// Connects with `token`, retrying until the node accepts it and is ready.
 fn logged_in(node: &Node, token: &str) -> Redis {
     let mut client = Redis::connect(address(node));
-    eventually("the token is accepted", PATIENCE, || {
+    eventually("the token is accepted", TIMEOUT, || {
         client.call(&format!("auth {token}"));
         let reply = client.call("get app:0");
         is(reply == Reply::Nothing, format!("{reply:?}"))
@@ -261,7 +269,7 @@ fn logged_in(node: &Node, token: &str) -> Redis {
 }
 
 #[test]
-fn a_prefix_covers_channels_patterns_and_all_databases_and_nothing_of_the_node() {
+fn token_prefix_limits_keys_and_channels_and_denies_admin_commands() {
     let setup = Setup::new();
     let app = token(&setup, "shop", "write", &["--prefix", "app:"]);
     let admin = token(&setup, "ops", "admin", &[]);
@@ -298,7 +306,7 @@ fn a_prefix_covers_channels_patterns_and_all_databases_and_nothing_of_the_node()
 }
 
 #[test]
-fn the_patterns_of_sort_read_only_what_the_token_and_the_policy_allow() {
+fn sort_patterns_obey_token_and_policy() {
     let setup = Setup::new().yaml("policy: [{refuse: get, keys: 'app:secret:*'}]");
     let app = token(&setup, "shop", "write", &["--prefix", "app:"]);
     let node = setup.args(REDIS).args(TOKENS).start();
@@ -312,7 +320,7 @@ fn the_patterns_of_sort_read_only_what_the_token_and_the_policy_allow() {
 }
 
 #[test]
-fn a_subscriber_is_disconnected_when_its_token_no_longer_covers_its_channel() {
+fn subscriber_is_disconnected_when_token_loses_channel() {
     let setup = Setup::new();
     let both = token(&setup, "both", "write", &["--prefix", "app:", "--prefix", "billing:"]);
     let admin = token(&setup, "ops", "admin", &[]);
@@ -325,7 +333,7 @@ fn a_subscriber_is_disconnected_when_its_token_no_longer_covers_its_channel() {
     std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("billing:", "x"))
         .unwrap();
     node.signal("HUP");
-    eventually("the token has changed", PATIENCE, || {
+    eventually("the token has changed", TIMEOUT, || {
         is(matches!(other.call("get billing:1"), Reply::Error(_)), node.log())
     });
     logged_in(&node, &admin).call("publish billing:events secret");
@@ -333,7 +341,7 @@ fn a_subscriber_is_disconnected_when_its_token_no_longer_covers_its_channel() {
 }
 
 #[test]
-fn a_denied_command_is_refused_at_every_node_however_it_is_wrapped() {
+fn denied_command_is_rejected_on_every_node_even_in_multi_or_script() {
     let first = Setup::new();
     let cache = token(&first, "cache", "write", &["--deny", "FLUSHALL", "--deny", "flushdb"]);
     let typo =
@@ -357,7 +365,7 @@ fn a_denied_command_is_refused_at_every_node_however_it_is_wrapped() {
 }
 
 #[test]
-fn only_an_admin_turns_on_eviction() {
+fn only_admin_can_enable_eviction() {
     let setup = Setup::new();
     let [writer, admin] = ["write", "admin"].map(|role| token(&setup, role, role, &[]));
     let node = setup.args(REDIS).args(TOKENS).start_ready();

@@ -6,9 +6,9 @@ use super::node::{Node, addr_in};
 use super::redis::address;
 use super::redis_client::{Redis, Reply};
 use super::ring;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// So many keys are in all shards.
+/// The number of test keys, enough to put some in every shard.
 const KEYS: i64 = 40;
 
 fn connect(node: &Node) -> Redis {
@@ -19,7 +19,7 @@ fn cluster_port(node: &Node) -> SocketAddr {
     addr_in(&node.wait_for_log(&["Redis Cluster listening"])).unwrap()
 }
 
-/// A reply on one line. An error has only its code.
+/// Formats a reply on one line. An error is reduced to its code.
 fn shown(reply: Reply) -> String {
     match reply {
         Reply::Text(text) => text,
@@ -32,7 +32,7 @@ fn shown(reply: Reply) -> String {
     }
 }
 
-/// Sends commands at once that are separated by semicolons, and returns their replies in the same form.
+/// Pipelines semicolon-separated commands, and returns their replies separated by semicolons.
 fn pipeline(client: &mut Redis, commands: &str) -> String {
     client.send_bytes(format!("{}\r\n", commands.replace(';', "\r\n")).as_bytes()).unwrap();
     commands.split(';').map(|_| shown(client.read().unwrap())).collect::<Vec<_>>().join(";")
@@ -43,7 +43,7 @@ fn each(text: &str, gap: &str) -> String {
     (0..KEYS).map(|it| text.replace('#', &it.to_string())).collect::<Vec<_>>().join(gap)
 }
 
-/// The number of keys in a scan.
+/// Runs a full `SCAN` and returns the number of keys found.
 fn scan(client: &mut Redis) -> i64 {
     let (mut cursor, mut count) = ("0".to_owned(), 0);
     loop {
@@ -57,10 +57,10 @@ fn scan(client: &mut Redis) -> i64 {
 }
 
 #[test]
-fn redis_clients_use_a_partitioned_cluster_through_any_node() {
+fn partitioned_cluster_serves_redis_clients_through_any_node() {
     let mut nodes =
         ring::start(4, &["--copies", "2", "--redis-port", "0", "--redis-cluster-port", "0"]);
-    eventually("each node has its share", 3 * PATIENCE, || {
+    eventually("each node has its share", 3 * TIMEOUT, || {
         let layout = nodes[0].client().ask("GET", "/layout").json();
         let known = layout["nodes"].as_array().into_iter().flatten();
         let owners =
@@ -124,7 +124,7 @@ fn check_pipelines(client: &mut Redis, other: &mut Redis) {
     client.call("DEL long");
 
     client.send(&["BLPOP", "a", "b", "c", "d", "0"]).unwrap();
-    eventually("the client waits", PATIENCE, || {
+    eventually("the client waits", TIMEOUT, || {
         let clients = pipeline(other, "CLIENT LIST");
         is(clients.contains("flags=b"), clients)
     });
@@ -138,11 +138,11 @@ fn check_cluster_port(nodes: &[Node]) {
         .refused("ERR This instance has cluster support disabled");
     let mut clients: Vec<_> = nodes.iter().map(|it| Redis::connect(cluster_port(it))).collect();
     assert!(pipeline(&mut clients[0], "INFO cluster").contains("cluster_enabled:1"));
-    // A role may still be on its way to the first owner.
-    eventually("each key is at one node, and the others redirect to it", PATIENCE, || {
+    // The primary role may still be moving to the first owner.
+    eventually("each key is at one node, and the others redirect to it", TIMEOUT, || {
         let replies: Vec<_> = clients.iter_mut().map(|it| it.call("GET foo")).collect();
-        let home = replies.iter().position(|it| *it == Reply::Nothing).unwrap_or_default();
-        let moved = Reply::Error(format!("MOVED 12182 {}", cluster_port(&nodes[home])));
+        let primary = replies.iter().position(|it| *it == Reply::Nothing).unwrap_or_default();
+        let moved = Reply::Error(format!("MOVED 12182 {}", cluster_port(&nodes[primary])));
         is(replies.iter().filter(|it| **it == moved).count() == 3, format!("{replies:?}"))?;
         let counts: Vec<_> = clients.iter_mut().map(scan).collect();
         is(counts.iter().sum::<i64>() == KEYS, format!("{counts:?}"))
@@ -153,7 +153,7 @@ fn check_tracking(mut reader: Redis, writer: &mut Redis) {
     pipeline(&mut reader, "HELLO 3;CLIENT TRACKING ON");
     for key in each("k#", " ").split(' ') {
         // All keys are invalidated when the node begins to follow a shard.
-        eventually("the key is invalidated by its name", PATIENCE, || {
+        eventually("the key is invalidated by its name", TIMEOUT, || {
             reader.send(&["GET", key]).unwrap();
             while matches!(reader.read().unwrap(), Reply::List(_)) {}
             writer.call(&format!("SET {key} new"));

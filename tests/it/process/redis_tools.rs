@@ -1,4 +1,4 @@
-//! What tools ask a node: `INFO`, `SLOWLOG`, commands of the server in transactions, and the Unix socket.
+//! Features that Redis tools use: `INFO`, `SLOWLOG`, server commands in transactions, and the Unix socket.
 
 use std::os::unix::net::UnixStream;
 
@@ -10,7 +10,7 @@ use super::redis_events::{after, run};
 use super::ring;
 
 #[test]
-fn a_node_counts_the_commands_of_its_own_clients_by_name() {
+fn info_counts_commands_of_local_clients_by_name() {
     let args = ["--write-quorum", "all", "--slow-log-threshold", "1ms"];
     let nodes = ring::start(2, &[&REDIS[..], &args].concat());
     let mut client = after(&nodes[1], "SET a 1,SELECT 3,SET a 1 EX 99,SET b 1 EX 99,PERSIST b");
@@ -47,7 +47,7 @@ fn a_node_counts_the_commands_of_its_own_clients_by_name() {
 }
 
 #[test]
-fn a_unix_socket_is_replaced_after_a_crash_but_not_while_it_is_used() {
+fn unix_socket_is_replaced_after_crash_but_not_while_in_use() {
     let setup = Setup::new();
     let path = setup.dir().join("r.sock");
     let args = ["--redis-socket", path.to_str().unwrap()];

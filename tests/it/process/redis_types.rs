@@ -36,7 +36,7 @@ fn run(setup: &Setup, args: &[&str]) -> String {
 }
 
 #[test]
-fn quorum_reads_exports_and_log_dumps_have_them() {
+fn bitmaps_hyperloglogs_and_field_expiry_survive_export_and_dump() {
     let mut nodes = ring::start(2, &REDIS);
     fill(&nodes[1]);
     ring::wait_equal(&nodes);
@@ -59,7 +59,7 @@ fn quorum_reads_exports_and_log_dumps_have_them() {
 }
 
 #[test]
-fn a_bitmap_obeys_the_limits_for_values() {
+fn bitmap_obeys_value_size_limits() {
     let policy = "policy: [{refuse: add, keys: short, value_over: 2000}]";
     let node = Setup::new().args(REDIS).yaml(policy).start_ready();
     let mut client = Redis::connect(address(&node));

@@ -1,12 +1,12 @@
-//! SIGHUP: what changes while the node runs, what does not, and what a mistake does.
+//! Reloading on SIGHUP: which settings change at runtime, which need a restart, and how errors are handled.
 
 use std::fs;
 
 use super::client::Client;
 use super::node::{Node, Setup};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// Writes the configuration file anew, as its reader should find it: whole.
+/// Replaces the node's configuration file atomically.
 fn write(node: &Node, text: &str) {
     let (new, file) = (node.setup().dir().join("new.yml"), node.setup().dir().join("lally.yml"));
     fs::write(&new, text).unwrap();
@@ -29,21 +29,21 @@ fn reload(node: &Node, text: &str) {
     let before = reloads(node);
     write(node, text);
     node.signal("HUP");
-    eventually("the node has reloaded", PATIENCE, || {
+    eventually("the node has reloaded", TIMEOUT, || {
         let now = reloads(node);
         is(now != before, format!("{now:?}"))
     });
 }
 
-/// What the node says of a read: once it has answered, that is in its log or nowhere.
+/// Whether the node logs at debug level. Sends a read and checks whether it was logged.
 fn says_debug(node: &Node) -> bool {
     let before = node.log().matches("request answered").count();
     node.client().get("k").succeeded();
-    // A line that comes in any case, behind it: of a level that is let through always.
+    // Trigger an error line, which is logged at every level. The read's line would come before it.
     let lines = node.log().matches("configuration not reloaded").count();
     write(node, "no_such_key: 1\n");
     node.signal("HUP");
-    eventually("the log has come further", PATIENCE, || {
+    eventually("the log has come further", TIMEOUT, || {
         let now = node.log().matches("configuration not reloaded").count();
         is(now > lines, now)
     });
@@ -51,13 +51,13 @@ fn says_debug(node: &Node) -> bool {
 }
 
 #[test]
-fn a_new_log_level_shows_in_what_the_node_prints() {
+fn reload_changes_log_level() {
     let node = Setup::new().yaml("log_level: info\n").start_ready();
     assert!(!says_debug(&node));
     reload(&node, "log_level: debug\n");
     node.wait_for_log(&["configuration reloaded", "log_level: info -> debug"]);
     assert!(says_debug(&node));
-    // Said before it is silenced.
+    // The reload is logged before the new level takes effect.
     reload(&node, "log_level: error\n");
     node.wait_for_log(&["configuration reloaded", "log_level: debug -> error"]);
     assert!(!says_debug(&node));
@@ -66,7 +66,7 @@ fn a_new_log_level_shows_in_what_the_node_prints() {
 }
 
 #[test]
-fn a_reload_changes_the_log_level_of_json_messages_too() {
+fn reload_changes_log_level_in_json_format() {
     let node = Setup::new().args(["--log-format", "json"]).yaml("").start_ready();
     reload(&node, "log_level: debug\n");
     assert!(says_debug(&node));
@@ -76,7 +76,7 @@ fn a_reload_changes_the_log_level_of_json_messages_too() {
 }
 
 #[test]
-fn a_call_changes_the_log_level_until_the_configuration_is_read_again() {
+fn log_level_endpoint_overrides_level_until_next_reload() {
     // A variable wins over the file, and nobody can change it while the process runs.
     let node = Setup::new().yaml("").env("LALLY_LOG_LEVEL", "info").start_ready();
     let set = |level: &str| {
@@ -87,7 +87,7 @@ fn a_call_changes_the_log_level_until_the_configuration_is_read_again() {
     assert_eq!(set("debug").status, 200);
     node.wait_for_log(&["log level changed", "from=\"info\" to=\"debug\""]);
     assert!(says_debug(&node));
-    // A configuration with a mistake changes nothing, this neither.
+    // An invalid level changes nothing, and neither does a failed reload.
     set("hyper=trace").failed(400, "bad_request");
     set("loud").failed(400, "bad_request");
     assert!(says_debug(&node));
@@ -97,7 +97,7 @@ fn a_call_changes_the_log_level_until_the_configuration_is_read_again() {
 }
 
 #[test]
-fn a_configuration_with_a_mistake_changes_nothing_and_is_explained_as_at_a_start() {
+fn invalid_reload_changes_nothing_and_logs_same_errors_as_startup() {
     let node = Setup::new().yaml("read_quorum: 2\n").start_ready();
     let wrong = "read_quorum: 3\nlog_level: debug\nmax_memory: 1 GB\nfsnyc: always\n";
     reload(&node, wrong);
@@ -107,7 +107,7 @@ fn a_configuration_with_a_mistake_changes_nothing_and_is_explained_as_at_a_start
     assert_eq!(reloads(&node), (0, 1));
     assert_eq!(node.client().get("k").quorum(), (2, 1));
     assert!(!node.log().contains("DEBUG"), "{}", node.log());
-    // A start says the same.
+    // Startup reports the same errors.
     let start = Setup::new().yaml(wrong).run();
     start.refused(2, &["key max_memory", "1 GB", "did you mean fsync?"]);
     for said in [&size, &unknown] {
@@ -115,7 +115,7 @@ fn a_configuration_with_a_mistake_changes_nothing_and_is_explained_as_at_a_start
         let mistake = mistake.trim_start_matches("configuration file ./lally.yml");
         assert!(start.stderr.contains(mistake), "{mistake}: {}", start.stderr);
     }
-    // A file that is gone is none with the defaults.
+    // A missing file fails the reload. It does not reset settings to their defaults.
     fs::remove_file(node.setup().dir().join("lally.yml")).unwrap();
     node.signal("HUP");
     node.wait_for_log(&["configuration not reloaded", "does not exist any more"]);
@@ -125,7 +125,7 @@ fn a_configuration_with_a_mistake_changes_nothing_and_is_explained_as_at_a_start
 }
 
 #[test]
-fn quorums_and_limits_hold_from_the_next_request_on() {
+fn reloaded_quorums_and_limits_apply_to_next_request() {
     let node = Setup::new().yaml("").start_ready();
     let mut client = node.client();
     let value = "x".repeat(700_000);
@@ -149,7 +149,7 @@ fn quorums_and_limits_hold_from_the_next_request_on() {
 }
 
 #[test]
-fn how_many_requests_and_connections_there_may_be_changes_while_they_are_there() {
+fn reloaded_connection_limit_keeps_open_connections() {
     let node = Setup::new().yaml("").start_ready();
     let mut open: Vec<_> = (0..3).map(|_| node.client()).collect();
     let mut all_are_served =
@@ -163,7 +163,7 @@ fn how_many_requests_and_connections_there_may_be_changes_while_they_are_there()
     limit_to("max_connections: 3\n", "max_connections: 4096 -> 3");
     let refused = node.client().try_send("GET", "/healthz", &[], b"");
     assert!(refused.is_err(), "{refused:?}");
-    // What is open goes on, also above the limit.
+    // Open connections keep working, even above the limit.
     limit_to("max_connections: 1\n", "max_connections: 3 -> 1");
     all_are_served();
     limit_to("", "max_connections: 1 -> 4096");
@@ -171,9 +171,9 @@ fn how_many_requests_and_connections_there_may_be_changes_while_they_are_there()
 }
 
 #[test]
-fn the_cap_on_requests_changes_while_some_are_worked_on() {
+fn reloaded_in_flight_limit_keeps_accepted_requests() {
     let node = Setup::new().yaml("max_in_flight: 2\n").start_ready();
-    // Requests that wait for members that are not there, until the longest timeout ends.
+    // Requests that occupy a slot because the node waits for their bodies.
     let bodies = |count: usize| -> Vec<_> {
         (0..count).map(|i| super::overload::Awaited::begin(node.http(), body(i))).collect()
     };
@@ -186,7 +186,7 @@ fn the_cap_on_requests_changes_while_some_are_worked_on() {
     assert!(bodies(1)[0].is_err(), "one body more is waited for");
     reload(&node, "max_in_flight: 1\n");
     assert!(bodies(1)[0].is_err());
-    // Those that are there are served nevertheless.
+    // Requests that were already accepted still complete.
     for awaited in taken.into_iter().chain(third) {
         let Ok(mut awaited) = awaited else { panic!("refused") };
         awaited.send_body();
@@ -200,7 +200,7 @@ fn body(number: usize) -> String {
 }
 
 #[test]
-fn variables_and_flags_still_win_and_what_needs_a_restart_is_named() {
+fn reload_keeps_overrides_and_names_settings_that_need_restart() {
     let node = Setup::new()
         .yaml("")
         .env("LALLY_READ_QUORUM", "4")
@@ -216,12 +216,12 @@ fn variables_and_flags_still_win_and_what_needs_a_restart_is_named() {
     assert!(restart.contains("WARN") && restart.ends_with("keys=fsync"), "{restart}");
     assert_eq!(node.client().get("k").quorum(), (4, 1));
     assert_eq!(node.client().add("k", "v").quorum(), (5, 1));
-    // Named again until the restart comes, or the change is taken back.
+    // The warning repeats until the node restarts or the change is reverted.
     let warnings = || node.log().matches("need a restart").count();
     let before = warnings();
     reload(&node, file);
     node.wait_for_log(&["configuration reloaded", "changed=nothing"]);
-    eventually("it is named again", PATIENCE, || is(warnings() == before + 1, node.log()));
+    eventually("it is named again", TIMEOUT, || is(warnings() == before + 1, node.log()));
     reload(&node, "max_in_flight: 9\n");
     reload(&node, "max_in_flight: 8\n");
     node.wait_for_log(&["max_in_flight: 9 -> 8"]);
@@ -229,7 +229,7 @@ fn variables_and_flags_still_win_and_what_needs_a_restart_is_named() {
 }
 
 #[test]
-fn a_node_that_still_starts_reloads_when_it_runs_and_one_that_stops_does_not_mind() {
+fn sighup_is_deferred_during_startup_and_harmless_during_shutdown() {
     let mut node = Setup::new().yaml("").start();
     for _ in 0..20 {
         node.signal("HUP");

@@ -1,7 +1,7 @@
-//! Several nodes that know each other.
+//! Starts clusters of node processes, and waits for them to join and converge.
 
 use super::node::{Node, Setup};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
 /// Starts a cluster: the first node without a seed, the others seeded with it, all with these
 /// arguments. Returns when every node is ready and sees every other one alive.
@@ -17,7 +17,7 @@ pub fn start(size: usize, args: &[&str]) -> Vec<Node> {
 /// Waits until every node is ready and sees every other one of these alive.
 pub fn wait_joined<'a>(nodes: impl IntoIterator<Item = &'a Node>) {
     let nodes: Vec<_> = nodes.into_iter().collect();
-    eventually("all members are alive everywhere", PATIENCE, || {
+    eventually("all nodes are alive everywhere", TIMEOUT, || {
         nodes.iter().try_for_each(|node| {
             node.readiness()?;
             nodes
@@ -30,10 +30,10 @@ pub fn wait_joined<'a>(nodes: impl IntoIterator<Item = &'a Node>) {
 
 /// Waits until `node` sees `other` in this state.
 pub fn wait_state(node: &Node, other: &Node, state: &str) {
-    eventually(&format!("the member is {state}"), PATIENCE, || state_is(node, other, state));
+    eventually(&format!("the node is {state}"), TIMEOUT, || state_is(node, other, state));
 }
 
-/// Whether `node` sees `other` in this state; else what it sees.
+/// `Ok` if `node` sees `other` in `state`, otherwise a description of what it sees.
 pub fn state_is(node: &Node, other: &Node, state: &str) -> Result<(), String> {
     let cluster = node.cluster();
     let addr = other.grpc().to_string();
@@ -41,14 +41,14 @@ pub fn state_is(node: &Node, other: &Node, state: &str) -> Result<(), String> {
         .as_array()
         .unwrap()
         .iter()
-        .any(|member| member["grpc_addr"] == addr.as_str() && member["state"] == state);
+        .any(|peer| peer["grpc_addr"] == addr.as_str() && peer["state"] == state);
     is(seen, format!("{addr} is not {state} in {cluster}"))
 }
 
 /// Waits until all these nodes hold the same data.
 pub fn wait_equal<'a>(nodes: impl IntoIterator<Item = &'a Node>) {
     let nodes: Vec<_> = nodes.into_iter().collect();
-    eventually("all nodes hold the same data", PATIENCE * 2, || {
+    eventually("all nodes hold the same data", TIMEOUT * 2, || {
         let held: Vec<_> = nodes.iter().map(|node| node.holdings()).collect();
         is(held.windows(2).all(|pair| pair[0] == pair[1]), format!("{held:?}"))
     });
@@ -56,7 +56,7 @@ pub fn wait_equal<'a>(nodes: impl IntoIterator<Item = &'a Node>) {
 
 /// Waits until this node's own copy of a key is this value (`None`: absent).
 pub fn wait_value(node: &Node, key: &str, value: Option<&str>) {
-    eventually(&format!("{key:?} is {value:?}"), PATIENCE, || {
+    eventually(&format!("{key:?} is {value:?}"), TIMEOUT, || {
         let reply = node.client().get_from(key, 1);
         let found = reply.json()["value"].as_str().map(str::to_owned);
         is(

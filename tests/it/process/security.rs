@@ -1,4 +1,4 @@
-//! Who is let in, as what, and how it is spoken: the real binary, its own certificates and tokens.
+//! Authentication, roles and TLS, with the real binary and the certificates and tokens that it generates.
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
@@ -10,9 +10,9 @@ use serde_json::Value;
 
 use super::node::{Finished, Node, Setup, with_free_ports};
 use super::ring;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// A node's directory with an authority and a token of each role in it.
+/// A node setup whose directory contains a certificate authority and a token for each role.
 struct Closed {
     setup: Setup,
     reader: String,
@@ -56,13 +56,13 @@ pub const PEER_TLS: [&str; 6] = [
 ];
 pub const TOKENS: [&str; 2] = ["--tokens", "tokens.yml"];
 
-/// Status and body of a request with this token.
+/// Sends a request with `token`, and returns the status and the JSON body.
 fn ask(node: &Node, method: &str, path: &str, token: Option<&str>, body: &str) -> (u16, Value) {
     let authorization = token.map(|token| format!("Bearer {token}"));
     let headers: Vec<(&str, &str)> =
         authorization.iter().map(|text| ("Authorization", text.as_str())).collect();
     let response = match node.client().try_send(method, path, &headers, body.as_bytes()) {
-        // A refusal is text, a backup is none.
+        // An error is text. A body that is not text must be the backup.
         Err(error) if path == "/admin/backup" && error.kind() == ErrorKind::InvalidData => {
             return (200, Value::Null);
         }
@@ -72,7 +72,7 @@ fn ask(node: &Node, method: &str, path: &str, token: Option<&str>, body: &str) -
 }
 
 #[test]
-fn each_endpoint_is_for_its_role_and_says_what_is_missing() {
+fn endpoints_enforce_roles_with_401_and_403() {
     let Closed { setup, reader, writer, admin } = closed();
     let node = setup.args(TOKENS).args(["--metrics-need-token"]).start_ready();
     let calls = [
@@ -117,7 +117,7 @@ fn each_endpoint_is_for_its_role_and_says_what_is_missing() {
 }
 
 #[test]
-fn the_command_line_shows_its_token_and_believes_the_authority_it_is_given() {
+fn cli_sends_token_and_trusts_given_ca() {
     let Closed { setup, reader, writer, .. } = closed();
     fs::write(setup.dir().join("token"), format!("{writer}\n")).unwrap();
     let node = setup.args(TOKENS).args(HTTP_TLS).start();
@@ -138,7 +138,7 @@ fn the_command_line_shows_its_token_and_believes_the_authority_it_is_given() {
 
     lally(&[("LALLY_CA", ca)], &add).refused(1, &["unauthorized", "LALLY_TOKEN"]);
     lally(&[("LALLY_TOKEN", &reader), ("LALLY_CA", ca)], &add).refused(1, &["forbidden", "write"]);
-    // Not in TLS, or for another authority.
+    // Without TLS, or trusting another authority.
     assert_ne!(lally(&[("LALLY_TOKEN", &writer)], &add).code, Some(0));
     made(&node.setup().run_command(["tls", "init", "--dir", "other"]));
     lally(&[("LALLY_TOKEN", &writer), ("LALLY_CA", "other/ca.pem")], &add)
@@ -147,7 +147,7 @@ fn the_command_line_shows_its_token_and_believes_the_authority_it_is_given() {
 }
 
 #[test]
-fn curl_speaks_to_a_node_in_tls() {
+fn curl_connects_over_tls() {
     let Closed { setup, writer, .. } = closed();
     let node = setup.args(TOKENS).args(HTTP_TLS).start_or_end().unwrap();
     let url = format!("https://localhost:{}/add", node.http().port());
@@ -167,8 +167,8 @@ fn curl_speaks_to_a_node_in_tls() {
     assert_eq!(answer["status"], "success", "{output:?}");
 }
 
-/// A node of a cluster that is closed, in a directory of its own.
-pub fn member(authority: &Setup, name: &str, cluster: &str, seed: Option<SocketAddr>) -> Setup {
+/// A setup for a node with peer TLS, in its own directory, with a certificate issued by `authority`.
+pub fn node_info(authority: &Setup, name: &str, cluster: &str, seed: Option<SocketAddr>) -> Setup {
     let dir = authority.dir();
     let path = |file: &str| dir.join("lally-tls").join(file).display().to_string();
     certificate(authority, name, &["--cluster-name", cluster]);
@@ -194,12 +194,12 @@ fn add(node: &Node, key: &str, quorum: u32) -> Value {
 }
 
 #[test]
-fn three_nodes_in_tls_are_a_cluster_and_nobody_else_gets_in() {
+fn peer_tls_cluster_forms_and_rejects_outsiders() {
     let Closed { setup, .. } = closed();
-    let first = member(&setup, "a", "lally", None).start_ready();
-    let second = member(&setup, "b", "lally", Some(first.grpc())).start_ready();
-    let third = member(&setup, "c", "lally", Some(first.grpc())).start_ready();
-    // Who is ready is not known to all others yet.
+    let first = node_info(&setup, "a", "lally", None).start_ready();
+    let second = node_info(&setup, "b", "lally", Some(first.grpc())).start_ready();
+    let third = node_info(&setup, "c", "lally", Some(first.grpc())).start_ready();
+    // A node can be ready before all peers know of it.
     ring::wait_joined([&first, &second, &third]);
     let written = add(&second, "k", 3);
     assert_eq!(
@@ -209,44 +209,44 @@ fn three_nodes_in_tls_are_a_cluster_and_nobody_else_gets_in() {
     let read = ask(&third, "POST", "/get", None, r#"{"key":"k","quorum":3}"#).1;
     assert_eq!((&read["value"], &read["quorum"]["achieved"]), (&"v".into(), &3.into()));
 
-    let members = || {
+    let nodes = || {
         let seen = ask(&first, "GET", "/cluster", None, "").1;
         seen["members"].as_array().map_or(0, Vec::len)
     };
-    // In the clear; of another authority; of another cluster, by its name alone or by its certificate.
+    // Nodes without TLS, with another authority, and of another cluster.
     let plain = Setup::new().seed(first.grpc()).start();
     let foreign = Setup::new();
     made(&foreign.run_command(["tls", "init"]));
-    let foreign = member(&foreign, "d", "lally", Some(first.grpc())).start();
-    let other = member(&setup, "e", "other", Some(first.grpc())).start();
+    let foreign = node_info(&foreign, "d", "lally", Some(first.grpc())).start();
+    let other = node_info(&setup, "e", "other", Some(first.grpc())).start();
     for stranger in [&plain, &foreign, &other] {
-        eventually("it says why it cannot join", PATIENCE, || {
+        eventually("it says why it cannot join", TIMEOUT, || {
             let log = stranger.log();
             is(log.contains("join"), log)
         });
         assert_eq!(ask(stranger, "GET", "/readyz", None, "").0, 503, "{}", stranger.log());
     }
-    assert_eq!(members(), 2);
+    assert_eq!(nodes(), 2);
 }
 
 #[test]
-fn whoever_speaks_plain_to_a_peer_port_in_tls_gets_nothing() {
+fn plaintext_client_gets_no_data_from_tls_peer_port() {
     let Closed { setup, .. } = closed();
     let node = setup.args(PEER_TLS).start_ready();
     for said in
         [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0"[..], b"GET / HTTP/1.1\r\n\r\n"]
     {
         let mut stream = TcpStream::connect(node.grpc()).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(said).unwrap();
         let mut heard = Vec::new();
         stream.read_to_end(&mut heard).ok();
         // At most an alert of TLS, which is a record of seven bytes.
         assert!(heard.is_empty() || (heard[0] == 0x15 && heard.len() == 7), "{heard:?}");
     }
-    // Who says nothing is let go of as well.
+    // A client that sends nothing is disconnected, too.
     let mut silent = TcpStream::connect(node.grpc()).unwrap();
-    silent.set_read_timeout(Some(PATIENCE)).unwrap();
+    silent.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut heard = Vec::new();
     silent.read_to_end(&mut heard).ok();
     assert!(heard.is_empty());
@@ -254,7 +254,7 @@ fn whoever_speaks_plain_to_a_peer_port_in_tls_gets_nothing() {
 }
 
 #[test]
-fn listening_beyond_the_loopback_needs_tokens_and_certificates_or_the_word_that_it_does_not() {
+fn non_loopback_bind_requires_tokens_and_tls_or_insecure_flag() {
     let Closed { setup, .. } = closed();
     let bind = ["--bind", "0.0.0.0"];
     let ways_out = ["--tokens", "--peer-tls-ca", "--insecure", "lally token new", "lally tls"];
@@ -273,7 +273,7 @@ fn listening_beyond_the_loopback_needs_tokens_and_certificates_or_the_word_that_
 }
 
 #[test]
-fn tokens_without_tls_between_nodes_get_a_warning_also_on_the_loopback() {
+fn tokens_without_peer_tls_log_warning_even_on_loopback() {
     let Closed { setup, .. } = closed();
     let warning = |args: &[&str]| {
         let log = setup.clone().args(args).start().log();
@@ -286,7 +286,7 @@ fn tokens_without_tls_between_nodes_get_a_warning_also_on_the_loopback() {
 }
 
 #[test]
-fn what_cannot_be_used_is_refused_before_anything_is_touched() {
+fn invalid_token_or_tls_files_are_rejected_before_touching_disk() {
     let Closed { setup, .. } = closed();
     let dir = setup.dir();
     fs::write(dir.join("bad.yml"), "- {name: a}\n").unwrap();
@@ -319,29 +319,29 @@ fn what_cannot_be_used_is_refused_before_anything_is_touched() {
 }
 
 #[test]
-fn a_hangup_takes_tokens_and_certificates_anew_or_leaves_them_as_they_are() {
+fn sighup_reloads_tokens_and_keeps_old_ones_if_file_is_invalid() {
     let Closed { setup, reader, .. } = closed();
     let node = setup.args(TOKENS).args(PEER_TLS).start_ready();
     let nodes = |token: &str| ask(&node, "GET", "/nodes", Some(token), "").0;
     let new = token(node.setup(), "new", "read", &[]);
     assert_eq!((nodes(&reader), nodes(&new)), (200, 401));
     node.signal("HUP");
-    eventually("the new token is known", PATIENCE, || is(nodes(&new) == 200, node.log()));
+    eventually("the new token is known", TIMEOUT, || is(nodes(&new) == 200, node.log()));
     let file = node.setup().dir().join("tokens.yml");
     fs::write(&file, "- {name: reader}\n").unwrap();
     node.signal("HUP");
-    eventually("it says what is wrong", PATIENCE, || {
+    eventually("it says what is wrong", TIMEOUT, || {
         let log = node.log();
         is(log.contains("not reloaded") && log.contains("tokens.yml"), log)
     });
     assert_eq!((nodes(&reader), nodes(&new)), (200, 200));
     fs::write(&file, "# nobody\n").unwrap();
     node.signal("HUP");
-    eventually("no token is known any more", PATIENCE, || is(nodes(&new) == 401, node.log()));
+    eventually("no token is known any more", TIMEOUT, || is(nodes(&new) == 401, node.log()));
 }
 
 #[test]
-fn what_is_made_is_for_its_owner_only_and_nothing_is_overwritten() {
+fn generated_secrets_are_private_and_never_overwritten() {
     let Closed { setup, .. } = closed();
     let mode =
         |file: &str| fs::metadata(setup.dir().join(file)).unwrap().permissions().mode() & 0o777;
@@ -357,10 +357,9 @@ fn what_is_made_is_for_its_owner_only_and_nothing_is_overwritten() {
     setup.run_command(wrong).refused(2, &["read, write or admin"]);
 }
 
-/// The command lines of the page, as they stand there; only the ports are others, and nothing is left
-/// running behind them.
+/// Runs the commands of `docs/security.md` with only the ports changed, and stops their nodes afterwards.
 #[test]
-fn the_three_closed_nodes_of_the_documents_are_a_cluster() {
+fn documented_secure_cluster_setup_works() {
     let page = include_str!("../../../docs/security.md");
     let (_, block) = page.split_once("```sh\n").unwrap();
     let (block, _) = block.split_once("```").unwrap();

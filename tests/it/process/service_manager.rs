@@ -1,4 +1,4 @@
-//! What a node tells systemd, through a real socket of the kind that systemd has.
+//! The notifications that a node sends to systemd, tested with a real Unix datagram socket.
 
 use std::fs;
 use std::os::linux::net::SocketAddrExt;
@@ -6,9 +6,9 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
 use super::node::{Setup, file_with, free_port};
-use super::wait::PATIENCE;
+use super::wait::TIMEOUT;
 
-/// Where systemd would listen.
+/// A notification socket that stands in for systemd's.
 pub(super) struct Listener(UnixDatagram);
 
 impl Listener {
@@ -16,13 +16,13 @@ impl Listener {
         Self::of(UnixDatagram::bind(path).unwrap())
     }
 
-    /// At a name that is in no file system.
+    /// Listens on an abstract socket name, which has no file.
     pub(super) fn at_name(name: &str) -> Self {
         Self::of(UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap())
     }
 
     fn of(socket: UnixDatagram) -> Self {
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self(socket)
     }
 
@@ -34,7 +34,7 @@ impl Listener {
         text.lines().map(str::to_owned).collect()
     }
 
-    /// Reads until a message has this line; all lines until then.
+    /// Reads messages until one contains `line`, and returns all lines read.
     pub(super) fn wait_for(&self, line: &str) -> Vec<String> {
         let mut lines = Vec::new();
         while !lines.iter().any(|heard| heard == line) {
@@ -43,20 +43,20 @@ impl Listener {
         lines
     }
 
-    /// Whether nothing more was said.
+    /// Whether no further message is pending.
     fn is_silent(&self) -> bool {
         self.0.set_nonblocking(true).unwrap();
         self.0.recv(&mut [0; 16]).is_err()
     }
 }
 
-/// How often these lines have this one.
+/// How often `line` occurs in `lines`.
 fn count(lines: &[String], line: &str) -> usize {
     lines.iter().filter(|heard| *heard == line).count()
 }
 
 #[test]
-fn a_service_manager_hears_that_the_node_is_up_how_it_is_and_that_it_stops() {
+fn node_notifies_systemd_of_ready_status_and_stopping() {
     let setup = Setup::new();
     let path = setup.dir().join("notify");
     let listener = Listener::at(&path);
@@ -73,18 +73,18 @@ fn a_service_manager_hears_that_the_node_is_up_how_it_is_and_that_it_stops() {
 }
 
 #[test]
-fn a_socket_that_is_in_no_file_system_is_reached_too() {
+fn abstract_notify_socket_is_supported() {
     let setup = Setup::new();
-    // A name of its own, as its directory has one.
+    // The directory's name makes the socket name unique.
     let name = format!("lally{}", setup.dir().display());
     let listener = Listener::at_name(&name);
     let _node = setup.env("NOTIFY_SOCKET", &format!("@{name}")).start();
     listener.wait_for("READY=1");
 }
 
-/// Everybody would wait for everybody, if all machines of a cluster are started at once.
+/// Otherwise all nodes would wait for each other when a cluster's machines boot at the same time.
 #[test]
-fn a_node_that_waits_for_others_is_up_and_says_what_it_waits_for() {
+fn node_waiting_for_peers_notifies_ready_and_reports_reason() {
     let nobody = free_port();
     let setup = Setup::new().seed(format!("127.0.0.1:{nobody}"));
     let path = setup.dir().join("notify");
@@ -93,14 +93,14 @@ fn a_node_that_waits_for_others_is_up_and_says_what_it_waits_for() {
     let mut heard = listener.wait_for("READY=1");
     assert_eq!(node.client().ask("GET", "/healthz").status, 200);
     assert!(node.readiness().is_err());
-    let waits = |line: &String| line.contains("no member answered") && line.contains("127.0.0.1");
+    let waits = |line: &String| line.contains("no node answered") && line.contains("127.0.0.1");
     while !heard.iter().any(waits) {
         heard = listener.next();
     }
 }
 
 #[test]
-fn a_node_that_cannot_start_is_never_said_to_be_up() {
+fn node_that_fails_to_start_never_notifies_ready() {
     let mut node = Setup::new().start_ready();
     for i in 0..400 {
         node.client().add(&format!("key-{i}"), &format!("value-{i:04}-end")).succeeded();
@@ -119,7 +119,7 @@ fn a_node_that_cannot_start_is_never_said_to_be_up() {
 }
 
 #[test]
-fn a_socket_where_nobody_listens_is_logged_and_the_node_serves() {
+fn unreachable_notify_socket_is_logged_and_node_still_serves() {
     for nowhere in ["/nonexistent/notify", "vsock:2:9999"] {
         let mut node = Setup::new().env("NOTIFY_SOCKET", nowhere).start_ready();
         node.client().add("k", "v").succeeded();

@@ -1,7 +1,7 @@
-//! Load that expires: a session store with a node down for a fifth of the time, and very many keys that expire within
-//! a minute.
+//! Expiry under load: a session store with one node down for a fifth of the time, and a very large number of
+//! keys that expire within a minute.
 //!
-//! By default there is little load, and no memory or latency is judged. `make expiry` takes a quarter of an hour and
+//! By default there is little load, and no memory or latency is judged. `make verify PARTS=expiry SIZE=full` takes a quarter of an hour and
 //! writes results.
 
 use std::collections::VecDeque;
@@ -15,10 +15,9 @@ use serde_json::json;
 
 use super::client::Client;
 use super::mutation::{metric, resident_kib};
-use super::node::Node;
+use super::node::{Holdings, Node};
 use super::ring;
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 use crate::results;
 
 /// By how much the clocks of nodes may differ.
@@ -26,7 +25,7 @@ const CLOCK_BOUND: jiff::SignedDuration = jiff::SignedDuration::from_millis(500)
 
 const CLIENTS: u32 = 4;
 
-/// One session in so many is read again.
+/// One in this many sessions is read again.
 const READ_AGAIN: u64 = 5;
 
 struct Load {
@@ -45,7 +44,7 @@ impl Load {
     }
 }
 
-/// What all clients saw.
+/// Counts over all clients: sessions created, found before their expiry, and missing after it.
 #[derive(Default)]
 struct Seen {
     created: AtomicU64,
@@ -56,7 +55,7 @@ struct Seen {
 /// A session, and when it expires.
 type Session = (String, jiff::Timestamp);
 
-/// The next session, if it ends before this time.
+/// Pops the first session if it expires before `time`.
 fn next_before(sessions: &mut VecDeque<Session>, time: jiff::Timestamp) -> Option<Session> {
     sessions.front().filter(|(_, expires)| *expires < time)?;
     sessions.pop_front()
@@ -109,9 +108,8 @@ fn memory(nodes: &[Node]) -> Vec<u64> {
 }
 
 #[test]
-#[ignore = "a campaign; run by make expiry"]
-fn sessions_end_on_time_while_a_node_is_away_and_memory_levels_off() {
-    let _alone = Turn::alone();
+#[ignore = "a campaign; run by make verify PARTS=expiry"]
+fn sessions_expire_on_time_during_outage_and_memory_levels_off() {
     let load = Load::of_environment();
     let is_long = load.seconds >= 600;
     let mut nodes = ring::start(3, &["--tombstone-grace", "1m"]);
@@ -120,7 +118,7 @@ fn sessions_end_on_time_while_a_node_is_away_and_memory_levels_off() {
     let mut table = String::new();
     let part = |parts: u64| Duration::from_millis(load.seconds * 100 * parts);
     let began = Instant::now();
-    // The highest memory of a node before one went, and at the end.
+    // The peak memory of any node before the outage, and at the end.
     let mut peaks = [0, 0];
     scope(|scope| {
         for number in 0..CLIENTS {
@@ -161,7 +159,7 @@ fn sessions_end_on_time_while_a_node_is_away_and_memory_levels_off() {
             let counted: Vec<_> = memory(&nodes[..up]).into_iter().map(mib).collect();
             let resident: Vec<_> =
                 nodes[..up].iter().map(|node| mib(resident_kib(node) * 1_024)).collect();
-            let (_, keys, tombstones) = nodes[0].holdings();
+            let Holdings { keys, tombstones, .. } = nodes[0].holdings();
             let row = format!(
                 "| {} | {keys} | {tombstones} | {} | {} |",
                 began.elapsed().as_secs(),
@@ -180,8 +178,8 @@ fn sessions_end_on_time_while_a_node_is_away_and_memory_levels_off() {
     assert!(created > load.seconds * u64::from(load.rate) / 2, "{created}");
     assert!(alive > created / READ_AGAIN / 4 && gone > created / READ_AGAIN / 4, "{alive} {gone}");
     // They free values at different moments, so their counts differ. Their digests do not.
-    eventually("all nodes hold the same data", PATIENCE, || {
-        let digests: Vec<_> = nodes.iter().map(|node| node.holdings().0).collect();
+    eventually("all nodes hold the same data", TIMEOUT, || {
+        let digests: Vec<_> = nodes.iter().map(|node| node.holdings().digest).collect();
         is(digests.windows(2).all(|pair| pair[0] == pair[1]), format!("{digests:?}"))
     });
     if is_long {
@@ -205,7 +203,7 @@ fn sessions_end_on_time_while_a_node_is_away_and_memory_levels_off() {
     });
 }
 
-/// The latencies of reads of a key that does not expire, one after the other, sorted.
+/// Reads a non-expiring key repeatedly for `during`, and returns the sorted latencies.
 fn reads(node: &Node, during: Duration) -> Vec<Duration> {
     let (mut client, began) = (node.client(), Instant::now());
     let mut latencies = Vec::new();
@@ -220,9 +218,8 @@ fn reads(node: &Node, during: Duration) -> Vec<Duration> {
 }
 
 #[test]
-#[ignore = "a campaign; run by make expiry"]
-fn very_many_keys_expire_within_a_minute_while_others_are_read() {
-    let _alone = Turn::alone();
+#[ignore = "a campaign; run by make verify PARTS=expiry"]
+fn mass_expiry_does_not_slow_reads_or_cause_replication() {
     let asked = results::from_env::<u64>("LALLY_TEST_EXPIRING");
     let keys = asked.unwrap_or(10_000);
     let spread = Duration::from_secs(if asked.is_some() { 60 } else { 4 });
@@ -255,7 +252,7 @@ fn very_many_keys_expire_within_a_minute_while_others_are_read() {
         }
     });
     ring::wait_equal(&nodes);
-    assert_eq!(nodes[2].holdings().1, keys + 1);
+    assert_eq!(nodes[2].holdings().keys, keys + 1);
     let left = first_end.saturating_duration_since(Instant::now());
     assert!(left > Duration::from_secs(2), "this machine is too slow to write {keys} keys");
     let moved = |node: &Node| {
@@ -273,7 +270,7 @@ fn very_many_keys_expire_within_a_minute_while_others_are_read() {
     for node in &nodes {
         eventually("all keys are freed", Duration::from_secs(40), || {
             let freed = metric(node, "lally_expired_total");
-            is(freed == keys && node.holdings().1 == 1, freed)
+            is(freed == keys && node.holdings().keys == 1, freed)
         });
     }
     ring::wait_equal(&nodes);

@@ -1,4 +1,4 @@
-//! `lally config`: what a node that is started here would be configured to; and it touches nothing.
+//! `lally config`: checks and shows the configuration that a node would use, without changing any file.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ fn config(setup: &Setup, args: &[&str]) -> Finished {
 }
 
 #[test]
-fn a_fine_configuration_is_called_fine_and_nothing_is_touched() {
+fn config_check_accepts_valid_config_and_changes_no_files() {
     let setup = Setup::new().yaml("http_port: 0\nmax_memory: 8GiB\n").env("LALLY_FSYNC", "always");
     let before = contents(setup.dir());
     let done = config(&setup, &["check", "--grpc-port", "0"]);
@@ -25,7 +25,7 @@ fn a_fine_configuration_is_called_fine_and_nothing_is_touched() {
 }
 
 #[test]
-fn every_mistake_is_named_at_once_with_its_place_and_the_form() {
+fn config_check_reports_all_errors_with_source_and_expected_format() {
     let setup = Setup::new()
         .yaml("http_prot: 1\nread_quorum: 0\nmax_memory: 1 GB\nfresh: true\n")
         .env("LALLY_GRPC_PORT", "many")
@@ -45,7 +45,7 @@ fn every_mistake_is_named_at_once_with_its_place_and_the_form() {
     let node = setup.run_command(["--request-timeout", "2"]);
     assert_eq!((node.code, node.stderr), (Some(2), done.stderr.clone()));
     assert_eq!(config(&setup, &["show", "--request-timeout", "2"]).stderr, done.stderr);
-    // Once the values are right, the rules between them are looked at, all of them.
+    // Once each value is valid, all rules between settings are checked.
     let setup = Setup::new().yaml("fresh: true\nreplay_log: a\nhttp_port: 1\n");
     let done = config(&setup, &["check", "--grpc-port", "1"]);
     done.refused(2, &["cannot be used together", "are both 1"]);
@@ -53,8 +53,7 @@ fn every_mistake_is_named_at_once_with_its_place_and_the_form() {
 }
 
 #[test]
-fn the_files_that_are_named_are_read_as_a_start_reads_them_and_all_that_is_wrong_with_them_is_said()
-{
+fn config_check_reports_all_invalid_token_and_tls_files() {
     let setup = Setup::new().yaml(
         "http_port: 0\ngrpc_port: 0\ntokens: tokens.yml\nhttp_tls_cert: none.pem\nhttp_tls_key: none.key\n\
          peer_tls_ca: lally-tls/ca.pem\npeer_tls_cert: bad.pem\npeer_tls_key: lally-tls/n1.key\n\
@@ -97,7 +96,7 @@ fn the_files_that_are_named_are_read_as_a_start_reads_them_and_all_that_is_wrong
 }
 
 #[test]
-fn what_keeps_strangers_out_is_not_left_blank() {
+fn empty_security_settings_are_rejected() {
     let setup = Setup::new().yaml("tokens:\nhttp_port: 0\n");
     let blank = ["lally.yml, key tokens: it is empty", "or write None, or leave the key out"];
     config(&setup, &["check"]).refused(2, &blank);
@@ -110,7 +109,7 @@ fn what_keeps_strangers_out_is_not_left_blank() {
 }
 
 #[test]
-fn what_is_shown_is_what_a_node_has() {
+fn config_show_matches_running_node() {
     let setup = Setup::new()
         .yaml("read_quorum: 3\nwrite_quorum: 4\ncluster_name: blue\n")
         .env("LALLY_WRITE_QUORUM", "5")
@@ -132,7 +131,7 @@ fn what_is_shown_is_what_a_node_has() {
 }
 
 #[test]
-fn what_is_shown_can_be_a_configuration_file() {
+fn config_show_output_is_valid_config_file() {
     let setup = Setup::new().yaml("log_level: debug\nseed_node: [\"localhost:1\"]\nhooks: audit\n");
     for sources in [&[][..], &["--sources"]] {
         let shown = config(&setup, &[&["show"], sources].concat()).stdout;
@@ -147,7 +146,7 @@ fn what_is_shown_can_be_a_configuration_file() {
 }
 
 #[test]
-fn a_reader_that_has_seen_enough_is_no_failure_and_a_full_disk_is_one() {
+fn config_show_ignores_broken_pipe_but_fails_on_full_disk() {
     let shell = |line: &str| {
         let shell = format!("lally() {{ '{}' \"$@\"; }}; {line}", env!("CARGO_BIN_EXE_lally"));
         std::process::Command::new("sh").args(["-c", &shell]).output().unwrap()
@@ -158,9 +157,9 @@ fn a_reader_that_has_seen_enough_is_no_failure_and_a_full_disk_is_one() {
     assert_eq!(full.status.code(), Some(1), "{full:?}");
 }
 
-/// Run as they stand, in a directory with a fine configuration.
+/// Runs the commands unchanged, in a directory with a valid configuration.
 #[test]
-fn the_commands_of_the_documents_do_what_they_say() {
+fn documented_config_commands_succeed() {
     let documents = [
         include_str!("../../../docs/commands.md"),
         include_str!("../../../docs/configuration.md"),

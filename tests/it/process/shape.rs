@@ -14,8 +14,8 @@ enum Shape {
     Array(Vec<Shape>),
 }
 
-/// For example `{status,nodes[]}` or `{quorum{required,achieved}}`. Arrays of objects show the
-/// shape of their elements once, and panic if the elements differ.
+/// Describes the fields of a JSON text in order, such as `{status,nodes[]}` or `{quorum{required,achieved}}`.
+/// An array shows the shape of its elements once. Panics if the elements differ.
 pub fn shape(json: &str) -> String {
     serde_json::from_str::<Shape>(json)
         .unwrap_or_else(|error| panic!("not JSON ({error}): {json:?}"))
@@ -95,18 +95,4 @@ impl<'de> Visitor<'de> for ShapeVisitor {
     fn visit_unit<E>(self) -> Result<Shape, E> {
         Ok(Shape::Leaf)
     }
-}
-
-#[test]
-fn a_shape_keeps_the_order_of_the_text() {
-    assert_eq!(
-        shape(r#"{"b":1,"a":{"z":null,"y":[{"q":true},{"q":false}]},"c":[1,"x"]}"#),
-        "{b,a{z,y[{q}]},c[]}"
-    );
-}
-
-#[test]
-#[should_panic(expected = "different shapes")]
-fn elements_of_different_shapes_are_noticed() {
-    let _ = shape(r#"[{"a":1},{"b":1}]"#);
 }

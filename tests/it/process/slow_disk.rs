@@ -1,6 +1,6 @@
-//! A disk that takes six seconds to force data: with `everysec`, what is acknowledged is never more
-//! than two seconds ahead of it; then writes are refused, and taken again when it has caught up. And one
-//! that takes as long for a write: nobody waits for it but who writes. `strace` makes the disk slow.
+//! Slow disks, simulated with `strace`. If an fsync takes six seconds under `everysec`, acknowledged writes stay
+//! at most two seconds ahead of the disk. Further writes are rejected until it catches up. If a write takes
+//! that long, only writers wait for it.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::node::{Setup, file_with};
 use super::ring::{wait_equal, wait_joined};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
 /// The value of a metric without labels.
 fn metric(text: &str, name: &str) -> f64 {
@@ -18,7 +18,7 @@ fn metric(text: &str, name: &str) -> f64 {
 
 #[test]
 #[ignore = "needs strace; run by make test-system"]
-fn a_disk_that_falls_behind_stops_acknowledgements_and_not_reads() {
+fn slow_fsync_rejects_writes_but_serves_reads() {
     let slow = "inject=fdatasync:delay_enter=6000000:when=1";
     // Detached (-D), so that signals reach the node.
     let wrapper = ["strace", "-D", "-f", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", slow];
@@ -27,7 +27,7 @@ fn a_disk_that_falls_behind_stops_acknowledgements_and_not_reads() {
     client.add("first", "1").succeeded();
     let first = Instant::now();
     let mut last = first;
-    let refused = eventually("writes are refused", PATIENCE, || {
+    let refused = eventually("writes are refused", TIMEOUT, || {
         let began = Instant::now();
         let reply = node.client().add("later", "2");
         if reply.status != 200 {
@@ -36,7 +36,7 @@ fn a_disk_that_falls_behind_stops_acknowledgements_and_not_reads() {
         last = began;
         Err(reply.verdict())
     });
-    // What a power cut would take now.
+    // The window of writes that a power cut would lose now.
     assert!(last - first < Duration::from_secs(2), "{:?}", last - first);
     refused.failed(503, "durability_lag");
     assert_eq!(refused.header("retry-after"), Some("1"));
@@ -46,7 +46,7 @@ fn a_disk_that_falls_behind_stops_acknowledgements_and_not_reads() {
     let lag = Duration::from_secs_f64(metric(&metrics, "lally_log_unsynced_seconds"));
     assert!(lag > Duration::from_millis(1_900), "{lag:?}");
 
-    eventually("writes are taken again", PATIENCE, || {
+    eventually("writes are taken again", TIMEOUT, || {
         let status = node.client().add("after", "3").status;
         is(status == 200, status)
     });
@@ -57,8 +57,8 @@ fn a_disk_that_falls_behind_stops_acknowledgements_and_not_reads() {
     assert_eq!(node.terminate(), Some(0));
 }
 
-/// With a disk that takes six seconds for the twentieth write into the log, which holds the key `there`. `strace` counts
-/// for each thread, and several threads write. So the disk may hang later than that, and more than once.
+/// A setup whose 20th write to the log takes six seconds. The log must already contain the key `there`.
+/// `strace` counts per thread and several threads write, so the disk may hang later, and more than once.
 pub fn hanging(setup: &Setup) -> Setup {
     let (segment, _) = file_with(&setup.data_dir(), "there");
     let segment = segment.display().to_string();
@@ -69,11 +69,11 @@ pub fn hanging(setup: &Setup) -> Setup {
     setup.clone().under(wrapper)
 }
 
-/// Also where a single thread serves, which has answers to send when the disk holds it up: the writer's
-/// requests come four at a time.
+/// Uses a single worker thread, which has responses pending when the disk hangs, because the writer pipelines
+/// four requests at a time.
 #[test]
 #[ignore = "needs strace; run by make test-system"]
-fn a_disk_that_hangs_in_a_write_holds_up_no_other_request() {
+fn hung_disk_write_does_not_block_reads() {
     let setup = Setup::new().args(["--worker-threads", "1"]);
     let mut node = setup.clone().start_ready();
     node.client().add("there", "1").succeeded();
@@ -83,7 +83,7 @@ fn a_disk_that_hangs_in_a_write_holds_up_no_other_request() {
     let writing = std::thread::spawn(move || {
         let (began, mut round) = (Instant::now(), 0);
         for (what, are_taken) in [("the disk hangs", false), ("the disk has caught up", true)] {
-            eventually(what, PATIENCE, || {
+            eventually(what, TIMEOUT, || {
                 round += 1;
                 let write = |part| json!({"key": format!("written {round} {part}"), "value": "2"});
                 let replies = writer.pipeline("/add", &[1, 2, 3, 4].map(write));
@@ -104,11 +104,11 @@ fn a_disk_that_hangs_in_a_write_holds_up_no_other_request() {
     assert_eq!(node.terminate(), Some(0));
 }
 
-/// A write to it waits, and what comes behind that. Until it has answered, the node that was asked must not pass
-/// for one that can be stopped.
+/// Writes to the replica wait for its disk. Until it acknowledges them, the coordinator must not report that
+/// it is safe to stop.
 #[test]
 #[ignore = "needs strace; run by make test-system"]
-fn a_replica_whose_disk_hangs_answers_reads_and_is_known_to_lack_writes() {
+fn replica_with_hung_disk_serves_reads_and_makes_stop_unsafe() {
     let asked = Setup::new().start_ready();
     let setup = Setup::new().seed(asked.grpc());
     let mut replica = setup.clone().start_ready();
@@ -117,7 +117,7 @@ fn a_replica_whose_disk_hangs_answers_reads_and_is_known_to_lack_writes() {
     assert_eq!(replica.terminate(), Some(0));
     let mut replica = hanging(&setup).start_ready();
     wait_joined([&asked, &replica]);
-    eventually("the disk hangs", PATIENCE, || {
+    eventually("the disk hangs", TIMEOUT, || {
         let reply = asked.client().add_to("late", "2", 2);
         is(reply.body.contains("partial"), reply.body)
     });
@@ -131,10 +131,10 @@ fn a_replica_whose_disk_hangs_answers_reads_and_is_known_to_lack_writes() {
     assert_eq!(replica.terminate(), Some(0));
 }
 
-/// The disk of the node that is asked is quick, that of the other one slow.
+/// The coordinator's disk is fast, and the replica's is slow.
 #[test]
 #[ignore = "needs strace; run by make test-system"]
-fn a_replica_that_takes_long_says_so_with_who_asked_and_the_trace_of_the_request() {
+fn slow_replica_logs_calling_peer_and_trace_id() {
     let asked = Setup::new().start_ready();
     let slow = "inject=fdatasync,fsync:delay_enter=300000";
     let calls = "trace=fdatasync,fsync";

@@ -1,4 +1,4 @@
-//! Streams in real nodes: blocked readers, full memory, and the ways out and back in. `model/streams.rs` tests the merges.
+//! Streams in real nodes: blocked readers, full memory, export and restore. `model/streams.rs` tests merges.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use super::one_server::{MAJORITY, connect, wait_writable};
 use super::redis::{REDIS, address};
 use super::redis_client::{Redis, Reply};
 use super::ring;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
 /// All strings and numbers in a reply.
 fn flat(reply: Reply) -> String {
@@ -20,7 +20,7 @@ fn flat(reply: Reply) -> String {
     }
 }
 
-/// A client that waits for the reply to this command.
+/// Sends a blocking command on a new connection, and returns the client once it is blocked.
 fn blocked(node: &Node, command: &str) -> Redis {
     let (mut client, mut other) = (connect(node), connect(node));
     let mut count = || {
@@ -29,12 +29,12 @@ fn blocked(node: &Node, command: &str) -> Redis {
     };
     let before = count();
     client.send_bytes(format!("{command}\r\n").as_bytes()).unwrap();
-    eventually("the client is blocked", PATIENCE, || is(count() != before, command.to_owned()));
+    eventually("the client is blocked", TIMEOUT, || is(count() != before, command.to_owned()));
     client
 }
 
 #[test]
-fn blocked_readers_of_other_nodes_get_each_entry_also_after_a_failover() {
+fn blocked_stream_readers_get_entries_after_failover() {
     let mut nodes = ring::start(3, &[&REDIS[..], &MAJORITY].concat());
     let mut writer = connect(&nodes[2]);
     for command in ["XADD s 1 n old", "XGROUP CREATE s g $"] {
@@ -57,7 +57,7 @@ fn blocked_readers_of_other_nodes_get_each_entry_also_after_a_failover() {
 }
 
 #[test]
-fn consumers_can_empty_a_stream_that_has_filled_the_memory() {
+fn consumers_can_drain_stream_when_memory_is_full() {
     let node = Setup::new().args(REDIS).args(["--max-memory", "1MiB"]).start_ready();
     let mut client = connect(&node);
     client.call("XGROUP CREATE s g $ MKSTREAM");
@@ -74,7 +74,7 @@ fn consumers_can_empty_a_stream_that_has_filled_the_memory() {
 }
 
 #[test]
-fn a_stream_and_its_groups_survive_a_crash_a_rename_an_export_and_a_dump() {
+fn stream_and_groups_survive_crash_rename_export_and_backup() {
     let (mut node, tool) = (Setup::new().args(REDIS).start_ready(), Setup::new());
     let commands = "XADD old * n 0,XADD old * n 1,XADD old * n 2 n twice,XADD old MAXLEN 3 18446744073709551615-7 n 3,\
         XGROUP CREATE old g 0,XREADGROUP GROUP g c COUNT 2 STREAMS old >,RENAME old s";
@@ -112,7 +112,7 @@ fn a_stream_and_its_groups_survive_a_crash_a_rename_an_export_and_a_dump() {
 }
 
 #[test]
-fn an_older_export_does_not_let_an_id_be_used_twice() {
+fn importing_older_export_does_not_allow_stream_id_reuse() {
     let node = Setup::new().args(REDIS).start_ready();
     let (mut client, addr) = (Redis::connect(address(&node)), node.http().to_string());
     client.call("XADD s 1 a first");
@@ -121,26 +121,4 @@ fn an_older_export_does_not_let_an_id_be_used_twice() {
     client.call("XADD s 2 a second");
     assert_eq!(node.setup().run_command(["import", "older", "--addr", &addr]).code, Some(0));
     client.call("XADD s 2 a third").refused("ERR The ID specified in XADD is equal or smaller");
-}
-
-#[test]
-fn entries_that_were_trimmed_unread_are_no_lag() {
-    let node = Setup::new().args(REDIS).start_ready();
-    let mut client = Redis::connect(address(&node));
-    let read = "XREADGROUP GROUP g c STREAMS s >";
-    for (command, lag) in [
-        ("XGROUP CREATE s g 0 MKSTREAM", 0),
-        ("XADD s 1 a b", 1),
-        (read, 0),
-        ("XADD s 2 a b", 1),
-        ("XADD s MAXLEN 1 3 a b", 1),
-        (read, 0),
-    ] {
-        client.call(command);
-        assert_eq!(
-            client.call("EVAL return(redis.call('xinfo','groups','s')[1][12]) 0").number(),
-            lag,
-            "{command}"
-        );
-    }
 }

@@ -1,7 +1,7 @@
 //! Nodes whose machines' clocks are set wrong, also while they run.
 //!
-//! `libfaketime` tells them the time, as a file says. The time since the machine started is not touched:
-//! no administrator can set that either.
+//! `libfaketime` shifts their system clock by an offset read from a file. The monotonic clock is unchanged,
+//! because administrators cannot set it either.
 
 use std::fs;
 use std::path::Path;
@@ -11,19 +11,19 @@ use serde_json::{Value, json};
 
 use super::node::{Node, Setup};
 use super::ring::{wait_equal, wait_joined};
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
 const HOUR: i64 = 3_600;
 const YEAR: i64 = 365 * 24 * HOUR;
 
-/// Where Debian has it on this machine.
+/// The path of Debian's `libfaketime`, if it is installed.
 fn library() -> Option<String> {
     let dirs = fs::read_dir("/usr/lib").ok()?.filter_map(Result::ok).map(|dir| dir.path());
     let here = dirs.map(|dir| dir.join("faketime/libfaketime.so.1")).find(|path| path.exists());
     here.and_then(|path| path.to_str().map(str::to_owned))
 }
 
-/// The same node with a system clock of its own, which is right until it is [`set`].
+/// Gives a node its own system clock, which is correct until it is [`set`].
 pub fn own(setup: Setup) -> Setup {
     let library = library().expect("libfaketime is missing (Debian: faketime)");
     let file = setup.dir().join("clock");
@@ -35,7 +35,7 @@ pub fn own(setup: Setup) -> Setup {
         .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
 }
 
-/// Sets the clock of the node in this directory so many seconds ahead; negative: behind.
+/// Sets the clock of the node in `dir` to `ahead` seconds ahead of real time. Negative means behind.
 pub fn set(dir: &Path, ahead: i64) {
     let (draft, file) = (dir.join("clock.draft"), dir.join("clock"));
     fs::write(&draft, format!("{ahead:+}\n")).unwrap();
@@ -51,7 +51,7 @@ fn three() -> Vec<Node> {
     nodes
 }
 
-/// The versions of what is written now, in seconds since 1970.
+/// Writes a key and returns the write's timestamp, in seconds since 1970.
 fn stamp(node: &Node) -> i64 {
     let stamped = node.client().add("stamp", "v").succeeded().json()["timestamp"].clone();
     stamped.as_str().unwrap().parse::<jiff::Timestamp>().unwrap().as_second()
@@ -63,7 +63,7 @@ fn is_now(stamp: i64) -> bool {
 
 #[test]
 #[ignore = "needs faketime; run by make test-system"]
-fn a_node_whose_clock_is_wrong_for_a_while_stays_in_its_cluster() {
+fn node_with_temporarily_wrong_clock_stays_in_cluster() {
     let nodes = three();
     for (n, ahead) in [HOUR, -HOUR, 30 * 24 * HOUR].into_iter().enumerate() {
         set(nodes[2].setup().dir(), ahead);
@@ -73,7 +73,7 @@ fn a_node_whose_clock_is_wrong_for_a_while_stays_in_its_cluster() {
             let key = format!("{n}-{written}");
             let reply = nodes[2].client().add_to(&key, "v", json!("all")).succeeded();
             assert_eq!(reply.quorum(), (3, 3), "{ahead}: {reply:?}");
-            // What others write is seen there, and what it removes is gone everywhere.
+            // The node with the wrong clock sees later writes of other nodes.
             nodes[0].client().add_to(&key, "later", json!("all")).succeeded();
             assert_eq!(nodes[2].client().get_from(&key, 1).value().as_deref(), Some("later"));
             written += 1;
@@ -85,10 +85,10 @@ fn a_node_whose_clock_is_wrong_for_a_while_stays_in_its_cluster() {
     wait_equal(&nodes);
 }
 
-/// While the node runs, or with a restart in between.
+/// The clock is corrected either while the node runs or during a restart.
 #[test]
 #[ignore = "needs faketime; run by make test-system"]
-fn a_node_that_ran_with_a_wrong_clock_gets_a_second_member() {
+fn node_that_ran_with_wrong_clock_can_be_joined_after_correction() {
     for (wrong, restarts) in [(YEAR, true), (YEAR, false), (-YEAR, true)] {
         let setup = own(Setup::new());
         set(setup.dir(), wrong);
@@ -108,7 +108,7 @@ fn a_node_that_ran_with_a_wrong_clock_gets_a_second_member() {
             set(first.setup().dir(), 0);
         }
         let goes_by_the_right_time = || is(is_now(stamp(&first)), stamp(&first));
-        eventually("its stamps are right", PATIENCE, goes_by_the_right_time);
+        eventually("its stamps are right", TIMEOUT, goes_by_the_right_time);
         let nodes = [Setup::new().seed(first.grpc()).start_ready(), first];
         wait_joined(&nodes);
         wait_equal(&nodes);
@@ -120,10 +120,10 @@ fn a_node_that_ran_with_a_wrong_clock_gets_a_second_member() {
     }
 }
 
-/// What it holds was stamped next year, and what the cluster holds was not.
+/// The backup's timestamps are a year ahead of the cluster's.
 #[test]
 #[ignore = "needs faketime; run by make test-system"]
-fn a_backup_with_stamps_from_the_future_is_restored_into_a_cluster() {
+fn backup_with_future_timestamps_restores_into_cluster() {
     let setup = own(Setup::new());
     set(setup.dir(), YEAR);
     let mut old = setup.start_ready();

@@ -8,13 +8,11 @@ use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 
 use tempfile::TempDir;
 
 use super::node::BINARY;
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually};
+use super::wait::{TIMEOUT, eventually};
 
 /// Options that make `lally bench` end at once.
 pub const SHORT_BENCH: &str = "--duration 200ms --warmup 0s --keys 100 --connections 4";
@@ -25,9 +23,8 @@ const PROMPT: &str = "[prompt]";
 /// A running `bash`. It is killed with all its jobs when it is dropped.
 pub struct Terminal {
     shell: Child,
-    /// Has the files `out` and `err`, to which the shell prints.
+    /// The directory with the files `out` and `err`, which receive the shell's output.
     screen: TempDir,
-    _turn: Arc<Turn>,
 }
 
 impl Terminal {
@@ -39,7 +36,7 @@ impl Terminal {
 
     /// Opens a shell in this directory, which is also its home.
     pub fn open(dir: &Path) -> Self {
-        let (turn, screen) = (Turn::of_this_thread(), TempDir::new().unwrap());
+        let screen = TempDir::new().unwrap();
         let file = |name| File::create(screen.path().join(name)).unwrap();
         let shell = Command::new("bash")
             .args(["-e", "-o", "pipefail"])
@@ -53,7 +50,7 @@ impl Terminal {
             .stderr(file("err"))
             .spawn()
             .unwrap();
-        Self { shell, screen, _turn: turn }
+        Self { shell, screen }
     }
 
     /// Pastes commands and waits for the prompt. Returns their standard output.
@@ -80,7 +77,7 @@ impl Terminal {
     }
 
     fn wait_for(&mut self, commands: &str, file: &str, from: usize, text: &str) -> String {
-        eventually(commands, PATIENCE, || {
+        eventually(commands, TIMEOUT, || {
             let ended = self.shell.try_wait().unwrap();
             let printed = self.read(file).split_off(from);
             if printed.contains(text) {

@@ -1,6 +1,6 @@
-//! What a node does for sampled traces, as the collector of a real OpenTelemetry exporter gets it.
+//! The spans that a node exports for sampled traces, received from the real OpenTelemetry exporter.
 //!
-//! The collector here knows of the protocol (OTLP over gRPC) what it needs to tell spans apart.
+//! The test collector implements only as much of OTLP over gRPC as it needs to identify spans.
 
 use super::node::Setup;
 
@@ -17,7 +17,7 @@ mod collector {
     use tonic::server::{Grpc, NamedService, UnaryService};
     use tonic_prost::ProstCodec;
 
-    /// `ExportTraceServiceRequest`, as far as it matters here; likewise the others.
+    /// The fields of OTLP's `ExportTraceServiceRequest` that these tests need.
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct Export {
         #[prost(message, repeated, tag = "1")]
@@ -48,7 +48,7 @@ mod collector {
         pub name: String,
     }
 
-    /// Keeps what it is sent.
+    /// An OTLP collector that stores the spans it receives.
     #[derive(Debug, Clone, Default)]
     pub struct Collector(Arc<Mutex<Vec<Span>>>);
 
@@ -98,7 +98,7 @@ const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 #[cfg(feature = "otel")]
 const ASKING: &str = "00f067aa0ba902b7";
 
-/// A write of a client that is a part of a trace.
+/// Writes a key with a `traceparent` header that has these trace `flags`.
 #[cfg(feature = "otel")]
 fn add_in_a_trace(node: &super::node::Node, flags: &str) {
     let traceparent = format!("00-{TRACE}-{ASKING}-{flags}");
@@ -109,8 +109,8 @@ fn add_in_a_trace(node: &super::node::Node, flags: &str) {
 
 #[cfg(feature = "otel")]
 #[test]
-fn a_write_is_a_span_and_what_another_node_does_for_it_one_below() {
-    use super::wait::{PATIENCE, eventually};
+fn sampled_write_exports_span_with_child_span_on_replica() {
+    use super::wait::{TIMEOUT, eventually};
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let collector = collector::Collector::default();
@@ -132,7 +132,7 @@ fn a_write_is_a_span_and_what_another_node_does_for_it_one_below() {
     super::ring::wait_joined([&one, &two]);
     add_in_a_trace(&one, "00");
     add_in_a_trace(&one, "01");
-    let (write, replica) = eventually("both spans are there", PATIENCE, || {
+    let (write, replica) = eventually("both spans are there", TIMEOUT, || {
         let spans = collector.spans();
         let named = |name: &str| spans.iter().find(|span| span.name == name).cloned();
         named("add").zip(named("replicate")).ok_or_else(|| format!("{spans:?}"))
@@ -146,7 +146,7 @@ fn a_write_is_a_span_and_what_another_node_does_for_it_one_below() {
 
 #[cfg(feature = "otel")]
 #[test]
-fn a_collector_that_is_not_there_costs_nobody_anything() {
+fn unreachable_collector_affects_neither_requests_nor_shutdown() {
     let nowhere = format!("http://127.0.0.1:{}", super::node::free_port());
     let one = Setup::new().env("OTEL_EXPORTER_OTLP_ENDPOINT", &nowhere).start_ready();
     let mut two =
@@ -160,7 +160,7 @@ fn a_collector_that_is_not_there_costs_nobody_anything() {
 
 #[cfg(not(feature = "otel"))]
 #[test]
-fn a_binary_that_exports_no_traces_says_so_and_runs() {
+fn build_without_otel_logs_that_export_is_disabled() {
     let node = Setup::new().env("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:1").start_ready();
     node.wait_for_log(&["trace export disabled", "--features otel"]);
 }

@@ -1,6 +1,6 @@
 //! A rolling upgrade from the previous release, under load, as docs/versions.md describes it.
 //!
-//! `LALLY_TEST_PREVIOUS` is the binary of that release. `make upgrade` builds it.
+//! `LALLY_TEST_PREVIOUS` is the binary of that release. `tests/release/previous` builds it.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,8 +15,7 @@ use super::node::{BINARY, Node, Setup, free_port};
 use super::redis::address;
 use super::redis_client::{Redis, Reply};
 use super::ring;
-use super::turn::Turn;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 use crate::results::{from_env, say};
 
 /// How many rounds of writes each node must acknowledge between two steps.
@@ -45,8 +44,8 @@ impl History {
         self.checks.push((format!("GET removed-{name}"), Reply::Nothing));
         for (write, read, reply) in [
             ("HSET map-# field v", "HGET map-# field", Reply::text("v")),
-            ("SADD set-# member", "SISMEMBER set-# member", Reply::Number(1)),
-            ("ZADD scores-# 1.5 member", "ZSCORE scores-# member", Reply::text("1.5")),
+            ("SADD set-# node", "SISMEMBER set-# node", Reply::Number(1)),
+            ("ZADD scores-# 1.5 node", "ZSCORE scores-# node", Reply::text("1.5")),
             ("RPUSH list-# a b", "LINDEX list-# 1", Reply::text("b")),
         ] {
             let Ok(Reply::Number(_)) = redis.try_call(&write.replace('#', name)) else {
@@ -61,12 +60,12 @@ impl History {
     }
 }
 
-/// Writes through one node whenever it is up, and counts the rounds. Ends when that count is dropped.
+/// Writes through one node whenever it is up, and counts rounds in `rounds`. Stops when that is dropped.
 fn write(http: SocketAddr, redis: SocketAddr, rounds: &Weak<AtomicUsize>) -> History {
     let mut history = History::default();
     let mut names = (0..u32::MAX).map(|number| format!("{}-{number}", http.port()));
     while rounds.strong_count() > 0 {
-        let mut redis = eventually("the node is back", PATIENCE, || Redis::try_connect(redis));
+        let mut redis = eventually("the node is back", TIMEOUT, || Redis::try_connect(redis));
         let mut http = Client::new(http);
         while history.round(&mut http, &mut redis, &names.next().unwrap()).is_some()
             && let Some(rounds) = rounds.upgrade()
@@ -81,7 +80,7 @@ fn write(http: SocketAddr, redis: SocketAddr, rounds: &Weak<AtomicUsize>) -> His
 fn wait_writes<'a>(rounds: impl IntoIterator<Item = &'a Arc<AtomicUsize>>) {
     for count in rounds {
         let wanted = count.load(Ordering::Relaxed) + ROUNDS;
-        eventually("the node takes writes", PATIENCE, || {
+        eventually("the node takes writes", TIMEOUT, || {
             let count = count.load(Ordering::Relaxed);
             is(count >= wanted, count)
         });
@@ -102,7 +101,7 @@ fn wait_working(nodes: &[Node], rounds: &[Arc<AtomicUsize>]) {
 }
 
 fn stop(node: &mut Node) {
-    eventually("it is safe to stop the node", PATIENCE, || {
+    eventually("it is safe to stop the node", TIMEOUT, || {
         let reply = node.client().ask("GET", "/cluster/safe-to-stop");
         is(reply.json()["safe"] == true, reply.body)
     });
@@ -110,11 +109,11 @@ fn stop(node: &mut Node) {
 }
 
 #[test]
-#[ignore = "needs the previous release; run by make upgrade"]
-fn a_rolling_upgrade_loses_no_acknowledged_write() {
-    let previous: PathBuf = from_env("LALLY_TEST_PREVIOUS").expect("run `make upgrade`");
+#[ignore = "needs the previous release; run by make verify PARTS=upgrade"]
+fn rolling_upgrade_loses_no_acknowledged_write() {
+    let previous: PathBuf =
+        from_env("LALLY_TEST_PREVIOUS").expect("run `make verify PARTS=upgrade`");
     let present = from_env("LALLY_TEST_PRESENT").unwrap_or(PathBuf::from(BINARY));
-    let _alone = Turn::alone();
     let setup = || {
         let args = ["--write-quorum", "majority", "--redis-port", &free_port().to_string()];
         Setup::new().binary(&previous).args(args)
@@ -130,7 +129,7 @@ fn a_rolling_upgrade_loses_no_acknowledged_write() {
         });
         let clients: Vec<_> = clients.collect();
         wait_working(&nodes, &rounds);
-        // The first node goes back once. The second one has a snapshot of the previous release.
+        // The first node is downgraded once. The second one has a snapshot from the previous release.
         assert_eq!(nodes[1].client().ask("POST", "/admin/compact").status, 200);
         for (place, binary) in
             [(0, &present), (0, &previous), (0, &present), (1, &present), (2, &present)]

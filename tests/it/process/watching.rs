@@ -1,4 +1,4 @@
-//! `GET /watch` and `lally watch`: whoever watches ends with the state of the cluster.
+//! `GET /watch` and `lally watch`: a watcher converges to the state of the cluster.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -13,9 +13,9 @@ use super::node::{Node, Setup, signal};
 use super::redis::{REDIS, address};
 use super::redis_client::{Redis, Reply};
 use super::ring;
-use super::wait::{PATIENCE, eventually, is};
+use super::wait::{TIMEOUT, eventually, is};
 
-/// What a client knows who follows the events.
+/// The state that a watcher has built from the events it received.
 #[derive(Debug, Default)]
 struct Known {
     keys: BTreeMap<String, String>,
@@ -44,7 +44,7 @@ impl Known {
     }
 }
 
-/// `lally watch`, until dropped.
+/// A running `lally watch`. It is stopped on drop.
 pub struct Watching {
     child: Child,
     known: Arc<Mutex<Known>>,
@@ -73,7 +73,7 @@ impl Watching {
     }
 
     fn wait_for(&self, event: &str) {
-        eventually(event, PATIENCE, || {
+        eventually(event, TIMEOUT, || {
             let known = self.known.lock().unwrap();
             is(known.events.iter().any(|other| other == event), format!("{known:?}"))
         });
@@ -84,7 +84,7 @@ impl Watching {
     }
 
     pub fn wait_until_known(&self, expected: &[(&str, &str)]) {
-        eventually("the client knows the state", PATIENCE, || {
+        eventually("the client knows the state", TIMEOUT, || {
             let known = self.known.lock().unwrap();
             let keys = known.keys.iter().map(|(key, value)| (key.as_str(), value.as_str()));
             is(keys.eq(expected.iter().copied()), format!("{known:?}"))
@@ -100,7 +100,7 @@ impl Drop for Watching {
 }
 
 #[test]
-fn whoever_watches_hears_of_writes_through_any_node_of_removals_and_of_expiry() {
+fn watcher_sees_writes_deletes_and_expiry_from_any_node() {
     let nodes = ring::start(2, &[]);
     nodes[0].client().add("user:old", "1").succeeded();
     nodes[0].client().add("other", "1").succeeded();
@@ -120,7 +120,7 @@ fn whoever_watches_hears_of_writes_through_any_node_of_removals_and_of_expiry() 
 }
 
 #[test]
-fn a_watcher_gets_a_bitmap_as_a_value_and_hears_of_a_field_that_expires() {
+fn watcher_sees_bitmap_as_string_and_field_expiry() {
     let node = Setup::new().args(REDIS).start_ready();
     let (watching, mut client) = (Watching::start(&node, &[]), Redis::connect(address(&node)));
     client.call("SETBIT bits 1 1");
@@ -132,7 +132,7 @@ fn a_watcher_gets_a_bitmap_as_a_value_and_hears_of_a_field_that_expires() {
 }
 
 #[test]
-fn whoever_watches_a_map_forgets_the_members_that_it_had_before_a_removal_or_an_expiry() {
+fn watcher_drops_old_hash_fields_after_delete_or_expiry() {
     let node = Setup::new().args(REDIS).start_ready();
     let (watching, mut client) = (Watching::start(&node, &[]), Redis::connect(address(&node)));
     for command in ["HSET a old 1", "HSET b old 1", "HSET c old 1", "EXPIRE c 100", "EXPIRE c 200"]
@@ -146,7 +146,7 @@ fn whoever_watches_a_map_forgets_the_members_that_it_had_before_a_removal_or_an_
     for command in ["MULTI", "DEL a", "HSET a new 2", "EXEC", "PEXPIRE b 50", "PEXPIRE c 50"] {
         client.call(command);
     }
-    eventually("they have expired", PATIENCE, || {
+    eventually("they have expired", TIMEOUT, || {
         let left = client.call("EXISTS b c");
         is(left == Reply::Number(0), format!("{left:?}"))
     });
@@ -158,7 +158,7 @@ fn whoever_watches_a_map_forgets_the_members_that_it_had_before_a_removal_or_an_
 }
 
 #[test]
-fn a_client_whose_node_restarts_ends_with_the_present_state() {
+fn watcher_converges_after_its_node_restarts() {
     let mut nodes = ring::start(2, &[]);
     nodes[0].client().add("a", "1").succeeded();
     nodes[0].client().add("b", "1").succeeded();
@@ -174,7 +174,7 @@ fn a_client_whose_node_restarts_ends_with_the_present_state() {
 }
 
 #[test]
-fn a_client_continues_after_the_last_event_that_it_has_seen() {
+fn watch_resumes_from_last_event_id() {
     let node = Setup::new().start_ready();
     let events = |last: Option<&str>, until: &str| {
         let headers: Vec<_> = last.map(|last| ("last-event-id", last)).into_iter().collect();

@@ -1,4 +1,4 @@
-//! What web pages have browsers send to a node without tokens.
+//! Cross-origin requests that web pages make browsers send to a node without tokens.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -21,7 +21,7 @@ fn add(client: &mut Client, origin: (&str, &str)) -> Reply {
 }
 
 #[test]
-fn a_page_of_another_site_can_neither_read_nor_write() {
+fn foreign_origin_can_neither_read_nor_write() {
     let node = Setup::new().start_ready();
     let mut client = node.client();
     for origin in ["http://evil.test", "null", "http://localhost:1"] {
@@ -30,14 +30,14 @@ fn a_page_of_another_site_can_neither_read_nor_write() {
     }
     assert_eq!(client.get("k").value(), None);
     add(&mut client, ("origin", &format!("http://{}", node.http()))).succeeded();
-    // The browser asks first, and does not hear that it may.
+    // The browser's preflight request is denied.
     let ask = [APP, ("access-control-request-method", "POST")];
     let asked = client.send("OPTIONS", "/add", &ask, b"");
     assert_eq!((asked.status, asked.header("access-control-allow-origin")), (403, None));
 }
 
 #[test]
-fn a_page_of_an_allowed_origin_can_do_both() {
+fn allowed_origin_can_read_and_write() {
     let node = Setup::new().args(["--allowed-origins", APP.1]).start_ready();
     let mut client = node.client();
     let ask = [APP, ("access-control-request-method", "POST")];
@@ -52,7 +52,7 @@ fn a_page_of_an_allowed_origin_can_do_both() {
     assert_eq!(client.get("k").succeeded().header("access-control-allow-origin"), None);
 }
 
-/// A page that tries to write and to read, and reports what came of it, a line for each try.
+/// A web page that tries to write and read, and reports the result of each attempt on one line.
 const PAGE: &str = r#"<!doctype html>
 <script type="module">
 const node = "http://NODE";
@@ -69,10 +69,10 @@ const report = await Promise.all(tries.map(attempt => attempt.catch(String)));
 await fetch("/report", {method: "POST", body: report.join("\n")});
 </script>"#;
 
-/// A browser may take its time for the first page on a busy machine.
-const BROWSER_PATIENCE: Duration = Duration::from_secs(90);
+/// How long a browser may take to load its first page on a busy machine.
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Serves the page, or takes the report: then it is returned.
+/// Responds to one request with `page`. Returns the request's body if it was the page's report.
 fn serve(stream: TcpStream, page: &str) -> std::io::Result<Option<String>> {
     let mut stream = BufReader::new(stream);
     let (mut first, mut length) = (String::new(), 0);
@@ -94,7 +94,7 @@ fn serve(stream: TcpStream, page: &str) -> std::io::Result<Option<String>> {
     Ok(first.starts_with("POST /report").then(|| String::from_utf8(body).unwrap()))
 }
 
-/// Has a real browser open the page, whose origin is `http://localhost:PORT` of this listener.
+/// Opens the test page in a real browser, served from `listener` on localhost. Returns the report's lines.
 fn opened_in_browser(listener: TcpListener, node: &Node) -> Vec<String> {
     let page = PAGE.replace("NODE", &node.http().to_string());
     let origin = format!("http://localhost:{}", listener.local_addr().unwrap().port());
@@ -120,13 +120,13 @@ fn opened_in_browser(listener: TcpListener, node: &Node) -> Vec<String> {
         command.arg("--no-sandbox");
     }
     let _browser = Program::start(command.arg(origin));
-    let report = reported.recv_timeout(BROWSER_PATIENCE).expect("the page reports nothing");
+    let report = reported.recv_timeout(BROWSER_TIMEOUT).expect("the page reports nothing");
     report.lines().map(str::to_owned).collect()
 }
 
 #[test]
 #[ignore = "needs chromium; run by make test-system"]
-fn in_a_real_browser_only_pages_of_allowed_origins_read_and_write() {
+fn real_browser_gets_access_only_from_allowed_origins() {
     for is_allowed in [false, true] {
         let listener = TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
         let origin = format!("http://localhost:{}", listener.local_addr().unwrap().port());

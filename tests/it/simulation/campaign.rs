@@ -10,7 +10,7 @@ use super::tests::number;
 use super::world::{TAIL, World};
 use crate::results;
 
-/// The numbers of [`Campaign::counted`]. Otherwise what was wrong, and the last events.
+/// On success, the counts named in [`Campaign::counted`]. On failure, the violations and the last events.
 pub type Outcome = Result<Vec<u64>, (Vec<String>, String)>;
 
 pub struct Campaign {

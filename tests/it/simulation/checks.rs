@@ -1,5 +1,5 @@
-//! The checks: what must hold of every history, whatever went wrong in it. Each says what it found,
-//! in words; nothing is what a right history has. Beside each is a history that it must reject.
+//! The invariants that every history must satisfy, whatever faults occurred. Each check returns descriptions of
+//! the violations it found, so a valid history yields none. Each has a bad history that it must reject.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub const ALL: [Check; 16] = [
     ("counters and sets are complete", collections_are_right),
 ];
 
-/// Equal digests, and the same entries.
+/// Checks that all nodes have the same digest and the same entries.
 pub fn replicas_are_equal(evidence: &Evidence) -> Vec<String> {
     let pairs = evidence.finals.windows(2);
     let differing = pairs.filter(|pair| match pair {
@@ -64,7 +64,7 @@ fn differs(states: &[FinalState], key: &Key) -> bool {
     states.windows(2).any(|pair| pair[0].entries.get(key) != pair[1].entries.get(key))
 }
 
-/// A restart of every node would change nothing.
+/// Checks that each node's store matches its log, so that a restart would change nothing.
 pub fn stores_are_logged(evidence: &Evidence) -> Vec<String> {
     let unlogged = evidence.finals.iter().filter(|state| state.entries != state.logged);
     unlogged
@@ -72,8 +72,8 @@ pub fn stores_are_logged(evidence: &Evidence) -> Vec<String> {
         .collect()
 }
 
-/// Every acknowledged write is held, or something newer; but for what was lost with every disk that
-/// held it.
+/// Checks that every node holds each acknowledged write or something newer. Writes that were lost with all their
+/// disks are exempt.
 pub fn acknowledged_writes_are_present(evidence: &Evidence) -> Vec<String> {
     let mut found = Vec::new();
     for (op, version) in acknowledged_writes(evidence) {
@@ -81,7 +81,7 @@ pub fn acknowledged_writes_are_present(evidence: &Evidence) -> Vec<String> {
             let held = state.entries.get(&op.key).map(|entry| entry.version);
             let forgotten = || {
                 held.is_none()
-                    && (evidence.is_forgotten(&op.key, version, state.horizon)
+                    && (evidence.is_forgotten(&op.key, version, state.gc_watermark)
                         || evidence.was_forgotten_apart(&op.key, version))
             };
             if held < Some(version) && !forgotten() {
@@ -114,10 +114,10 @@ pub fn the_newest_is_held(evidence: &Evidence) -> Vec<String> {
     found
 }
 
-/// No member holds a key longer that another one has forgotten as removed.
+/// Checks that no node still holds a deleted key whose tombstone another node has collected.
 pub fn the_forgotten_stays_away(evidence: &Evidence) -> Vec<String> {
     let mut found = Vec::new();
-    // Who lost the removal may take the key over from a member that was away.
+    // A node that lost the tombstone may get the key back from a peer that was away.
     let states = evidence.finals.iter().filter(|_| !evidence.reckless);
     let forgotten = states.flat_map(|state| state.forgotten.iter().map(move |f| (state.site, f)));
     for (by, (key, removal)) in forgotten {
@@ -132,7 +132,7 @@ pub fn the_forgotten_stays_away(evidence: &Evidence) -> Vec<String> {
     found
 }
 
-/// What a node takes out, since it was removed and forgotten, people can look at.
+/// Checks that every value that a node expunged as deleted elsewhere is kept in quarantine.
 pub fn what_is_taken_out_is_in_quarantine(evidence: &Evidence) -> Vec<String> {
     let is_value = |ghost: &&(Key, Version)| {
         evidence.seen.get(*ghost).is_some_and(|seen| seen.content != Content::Tombstone)
@@ -142,7 +142,7 @@ pub fn what_is_taken_out_is_in_quarantine(evidence: &Evidence) -> Vec<String> {
     gone.map(|(key, version)| format!("{version:?} of {key:?} is gone")).collect()
 }
 
-/// Every value was written by somebody, to that key; every version was stamped once, by the node it
+/// Every value was written by a client, to that key; every version was stamped once, by the node it
 /// names, for one entry.
 pub fn nothing_is_invented(evidence: &Evidence) -> Vec<String> {
     let written: BTreeMap<&str, &Op> = evidence
@@ -158,7 +158,7 @@ pub fn nothing_is_invented(evidence: &Evidence) -> Vec<String> {
     for op in &evidence.ops {
         let value = op.answer().and_then(|answer| answer.value.as_ref());
         if value.is_some_and(|value| !was_written(&op.key, text_of(value))) {
-            found.push(format!("nobody wrote what came of {op:?}"));
+            found.push(format!("no client wrote what came of {op:?}"));
         }
     }
     let mut stamped: BTreeMap<Version, &Key> = BTreeMap::new();
@@ -172,7 +172,7 @@ pub fn nothing_is_invented(evidence: &Evidence) -> Vec<String> {
         if let Content::Live(value) = &seen.content
             && !was_written(key, text_of(value))
         {
-            found.push(format!("nobody wrote {value:?} to {key:?}"));
+            found.push(format!("no client wrote {value:?} to {key:?}"));
         }
     }
     for state in &evidence.finals {
@@ -186,7 +186,7 @@ pub fn nothing_is_invented(evidence: &Evidence) -> Vec<String> {
     found
 }
 
-/// The value of a refused write is nowhere.
+/// Checks that the value of a rejected write was never stored.
 pub fn the_refused_is_not_done(evidence: &Evidence) -> Vec<String> {
     let refused = evidence.ops.iter().filter(|op| matches!(op.outcome, Outcome::Refused(_)));
     let done = refused.filter(|op| match &op.kind {
@@ -211,7 +211,7 @@ pub fn reads_see_acknowledged_writes(evidence: &Evidence) -> Vec<String> {
             if read.key != write.key || read.invoked <= write.returned {
                 continue;
             }
-            // In this order: the second question costs more, and is hardly ever asked.
+            // In this order: the second check costs more, and is hardly ever needed.
             let unseen = !is_seen(evidence, read, answer.timestamp, version);
             if unseen && overlap(evidence, write, read) {
                 found.push(format!("{read:?}\n    did not see {version:?}\n    of {write:?}"));
@@ -222,7 +222,7 @@ pub fn reads_see_acknowledged_writes(evidence: &Evidence) -> Vec<String> {
 }
 
 /// A confirmed read that begins after another one was answered shows the same or something later, also
-/// of writes that nobody acknowledged.
+/// of writes that were never acknowledged.
 pub fn confirmed_reads_do_not_go_back(evidence: &Evidence) -> Vec<String> {
     let confirmed = |op: &&Op| {
         op.consistency == Consistency::Confirmed && op.kind == OpKind::Get && op.success().is_some()
@@ -279,7 +279,7 @@ pub fn versions_follow_the_order_of_writes(evidence: &Evidence) -> Vec<String> {
     found
 }
 
-/// A node that began empty counts only once it has what a majority acknowledged before it began.
+/// Checks that a node that started empty counts only once it has all earlier majority-acknowledged writes.
 pub fn newcomers_have_what_was_acknowledged(evidence: &Evidence) -> Vec<String> {
     let mut found = Vec::new();
     if evidence.reckless || evidence.apart {
@@ -289,9 +289,10 @@ pub fn newcomers_have_what_was_acknowledged(evidence: &Evidence) -> Vec<String> 
     for newcomer in &evidence.newcomers {
         for (write, version) in kept_writes(evidence) {
             let held = newcomer.held.get(&write.key);
-            let forgotten =
-                || held.is_none() && evidence.is_forgotten(&write.key, version, newcomer.horizon);
-            let lacks = held < Some(&version) && !forgotten();
+            let forgotten = || {
+                held.is_none() && evidence.is_forgotten(&write.key, version, newcomer.gc_watermark)
+            };
+            let is_missing = held < Some(&version) && !forgotten();
             let before = write.returned < newcomer.started;
             // Those that had it may have left then.
             let may_be_away = evidence
@@ -300,17 +301,16 @@ pub fn newcomers_have_what_was_acknowledged(evidence: &Evidence) -> Vec<String> 
                 .any(|at| (write.invoked..newcomer.counted).contains(at));
             let required = write.success().map_or(0, |answer| answer.required as usize);
             let replicas = evidence.replicas_between(write.invoked, newcomer.counted);
-            if lacks && before && !may_be_away && 2 * required > replicas {
-                found.push(format!("{newcomer:?}\n    lacks {version:?}\n    of {write:?}"));
+            if is_missing && before && !may_be_away && 2 * required > replicas {
+                found.push(format!("{newcomer:?}\n    is missing {version:?}\n    of {write:?}"));
             }
         }
     }
     found
 }
 
-/// No request takes longer than its timeout and a little more, unless its node stood still; and nothing
-/// was found beyond its bound while it ran: hints, calls under way and their timeouts, versions ahead of
-/// the clock.
+/// Checks that no request takes much longer than its timeout, unless its node was frozen. Also reports the bounds
+/// that were exceeded during the run: hints, calls in flight and their timeouts, and versions ahead of the clock.
 pub fn bounds_hold(evidence: &Evidence) -> Vec<String> {
     let late = |op: &&Op| {
         let frozen = evidence.frozen_between(op.site, op.invoked, op.returned);
@@ -320,29 +320,29 @@ pub fn bounds_hold(evidence: &Evidence) -> Vec<String> {
     late.chain(evidence.overruns.iter().cloned()).collect()
 }
 
-/// The writes that were acknowledged and neither lost with their disks nor given up with the only
-/// members that had them, with their versions.
+/// The acknowledged writes with their versions. Excludes writes that were lost with their disks, or whose only
+/// holders were marked for a full resync.
 fn acknowledged_writes(evidence: &Evidence) -> impl Iterator<Item = (&Op, Version)> {
     let acknowledged = |op| Some((op, evidence.acknowledged(op)?));
     let all = evidence.ops.iter().filter_map(acknowledged);
     all.filter(|(op, version)| {
-        !evidence.is_destroyed(&op.key, *version) && !evidence.is_given_up(op, *version)
+        !evidence.is_destroyed(&op.key, *version) && !evidence.is_lost_in_resync(op, *version)
     })
 }
 
-/// Those that whoever acknowledged them still has: a power cut may take the last of them from a
-/// member, which counts all the same.
+/// The acknowledged writes that no power cut has touched. A power cut may take a node's latest writes, and the
+/// node still counts for quorums.
 fn kept_writes(evidence: &Evidence) -> impl Iterator<Item = (&Op, Version)> {
     acknowledged_writes(evidence).filter(|(op, version)| !evidence.is_cut(&op.key, *version))
 }
 
 /// Whether the quorums of two successful operations have a replica in common, which still has what
-/// it acknowledged: when several members lost their data at a time, none need have.
+/// it acknowledged: when several nodes lost their data at a time, none need have.
 fn overlap(evidence: &Evidence, first: &Op, second: &Op) -> bool {
     if evidence.reckless {
         return false;
     }
-    // Whatever each part of a cluster that starts takes for the number of members.
+    // Whatever each part of a cluster that starts takes for the number of nodes.
     let majorities = first.needs_a_majority() && second.needs_a_majority();
     if majorities && !evidence.apart && evidence.is_after_a_restart(first.invoked, second.returned)
     {

@@ -1,4 +1,4 @@
-//! Redis clients that remove as much as they add: queues, short-lived keys, a database that is flushed, and a cache.
+//! Redis clients that delete as much as they add: queues, short-lived keys, a flushed database, and a cache.
 //!
 //! They use two models. A *token* is a unique number that is added once and taken once. A *register* is a key that is
 //! overwritten and removed.
@@ -21,7 +21,7 @@ const CACHED_KEYS: u64 = 200;
 /// How long after its error a write may still be stamped. A paused node executes it when it continues.
 pub const LATE: Duration = Duration::from_secs(5);
 
-/// More than clocks differ. On two sides of a partition, they decide which write is the later one.
+/// An upper bound on clock skew. Across a network partition, the clocks decide which write is later.
 const SKEW: Duration = Duration::from_secs(1);
 
 /// Where tokens are kept.
@@ -30,14 +30,14 @@ enum Place {
     List,
     /// Two lists, between which they are moved.
     Pair,
-    /// Each in a key of its own.
+    /// One key per token.
     Keys,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Action {
     Add(Vec<u64>),
-    /// Takes at most so many tokens, and returns them.
+    /// Takes up to this many tokens, and returns them.
     Pop(usize),
     /// Takes these tokens, and returns those that were there.
     Remove(Vec<u64>),
@@ -52,7 +52,7 @@ enum Action {
 #[derive(Debug, Clone)]
 struct Call {
     action: Action,
-    /// Only for tokens.
+    /// Where the tokens are kept. Unused for registers.
     place: Place,
     invoked: Duration,
     returned: Duration,
@@ -188,14 +188,14 @@ impl Churn {
         self.calls.lock().unwrap().push(call);
     }
 
-    /// The first example of each kind of fault. The faults had ended at `settled`. With [`Promises::Recovery`], only what was read
-    /// after that counts, and less if a member was `given_up`: values and flushes that only it had may be lost. A key that was
-    /// `quarantined` then counts as found.
+    /// Returns the first example of each kind of violation. The faults ended at `settled`. With
+    /// [`Promises::Recovery`], only reads after that are checked. Less is checked if a node needed a full resync
+    /// (`had_resync`): values and flushes that only it had may be lost. A `quarantined` key then counts as found.
     pub fn check(
         &self,
         promises: Promises,
         settled: Duration,
-        given_up: bool,
+        had_resync: bool,
         quarantined: &BTreeSet<Key>,
     ) -> Vec<String> {
         let calls = self.calls.lock().unwrap();
@@ -209,17 +209,18 @@ impl Churn {
             .collect();
         for place in [Place::List, Place::Pair, Place::Keys] {
             let calls: Vec<_> = calls.iter().filter(|it| it.place == place).collect();
-            // A move is two writes. If the commit is merged with those of another home node, either may win.
+            // A move is two writes. If the commit is merged with those of another primary, either may win.
             let is_torn =
                 |it: &&Call| it.action == Action::Move && (is_weak || it.result.is_none());
             if !calls.iter().any(is_torn) {
                 wrong.extend(returned_token(&calls, since));
-                wrong
-                    .extend(lost_tokens(&calls, settled, &kept).filter(|_| !(is_weak && given_up)));
+                wrong.extend(
+                    lost_tokens(&calls, settled, &kept).filter(|_| !(is_weak && had_resync)),
+                );
             }
         }
         let skew = if is_weak { SKEW } else { Duration::ZERO };
-        let mut reads = calls.iter().filter(|it| it.invoked >= since && !(is_weak && given_up));
+        let mut reads = calls.iter().filter(|it| it.invoked >= since && !(is_weak && had_resync));
         let stale = reads.find(|read| is_stale(read, &calls, skew));
         wrong.extend(stale.map(|read| format!("stale register: {read:?}")));
         wrong
@@ -249,7 +250,7 @@ impl Call {
         matches!(self.action, Action::Pop(_) | Action::Remove(_))
     }
 
-    /// The value that it has given a register, or may have. 0 if it has removed it. A miss in the cache shows an eviction.
+    /// The value that this call wrote or may have written to register `key`. A delete or a cache miss gives 0.
     fn written(&self, key: u64) -> Option<u64> {
         let is_cached = key >= FLUSHED_KEYS;
         match self.action {
@@ -263,7 +264,7 @@ impl Call {
     }
 }
 
-/// A token that a call since this time has got, although it was taken.
+/// Finds a token that was already taken, but was returned again by a call that began at or after `since`.
 fn returned_token(calls: &[&Call], since: Duration) -> Option<String> {
     let mut taken = BTreeMap::<u64, &Call>::new();
     for call in calls {
@@ -281,7 +282,7 @@ fn returned_token(calls: &[&Call], since: Duration) -> Option<String> {
     None
 }
 
-/// The tokens that were neither taken, nor there in the end, nor `kept` in a quarantine, if calls with errors cannot have taken them.
+/// Finds tokens that were not taken, present at the end or `kept` in quarantine, beyond what failed calls explain.
 fn lost_tokens(calls: &[&Call], settled: Duration, kept: &BTreeSet<u64>) -> Option<String> {
     let (mut added, mut found, mut unknown) = (BTreeSet::<u64>::new(), kept.clone(), 0);
     for call in calls {
@@ -317,7 +318,7 @@ fn is_stale(read: &Call, calls: &[Call], skew: Duration) -> bool {
 }
 
 #[test]
-fn each_kind_of_fault_is_found() {
+fn each_kind_of_violation_is_detected() {
     let (add, cached) = (Action::Add(vec![5]), FLUSHED_KEYS);
     let miss = (Action::Read(cached), vec![]);
     for (kind, calls) in [

@@ -1,4 +1,4 @@
-//! `Cluster`: the nodes of one simulation: started, crashed, wiped, and looked at from outside.
+//! `Cluster`: the nodes of one simulation, with the means to start, crash, wipe and inspect them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use lally::adapters::dash_store::DashStore;
 use lally::adapters::http::ClientOptions;
 use lally::adapters::raft::RaftConsensus;
-use lally::adapters::resp::RedisPrograms;
+use lally::adapters::resp::RedisExecutor;
 use lally::adapters::swim::{Swim, SwimOptions};
 use lally::app::Keyspace;
 use lally::app::{Identity, Node, NodeParts, NodeSettings, StoreScans};
@@ -26,7 +26,7 @@ use super::sessions::Request;
 use super::transport::SimTransport;
 use super::world::{Detail, Site, World, spawn};
 
-/// The default of a request without a timeout of its own.
+/// The default timeout for requests that do not set one.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All nodes, whether they run or not.
@@ -35,13 +35,13 @@ pub struct Cluster {
     pub network: Network,
     places: Mutex<BTreeMap<Site, Place>>,
     records: Mutex<Records>,
-    /// Sites below this one and the others do not know of each other.
+    /// If set, sites below this boundary and the remaining sites do not know of each other.
     apart: Mutex<Option<Site>>,
-    /// Members may lose their data although another one has not recovered from that.
+    /// Whether a node may lose its data while another is still recovering from such a loss.
     pub(super) reckless: bool,
     pub(super) max_hint_bytes: usize,
     forgetfulness: Forgetfulness,
-    /// Of reads and writes, and their timeout.
+    /// The default quorum and timeout of reads and writes.
     defaults: (QuorumSpec, Duration),
     pub memory: Memory,
     max_memory: MemoryLimit,
@@ -66,7 +66,7 @@ pub enum Memory {
     Short,
 }
 
-/// How soon removals are forgotten.
+/// The settings that decide how soon tombstones are collected.
 #[derive(Debug, Clone, Copy)]
 struct Forgetfulness {
     grace: Duration,
@@ -74,7 +74,7 @@ struct Forgetfulness {
 }
 
 impl Forgetfulness {
-    /// Soon in part of the seeds, in part of those also without members that are away.
+    /// Picks a short grace period for some seeds, and for some of those also a short maximum absence.
     fn draw(world: &World) -> Self {
         let day = Duration::from_secs(86_400);
         let (mut grace, mut max_absence) = (day, day);
@@ -100,11 +100,11 @@ pub struct Records {
     pub overruns: Vec<String>,
     /// See [`Evidence`](super::history::Evidence).
     pub restarts: Vec<(Duration, Duration)>,
-    /// Whether a node forgot a removal while things went wrong.
+    /// Whether a node collected a tombstone while faults were active.
     pub collected: bool,
     /// Whether two clusters were founded apart.
     pub apart: bool,
-    /// When nodes were stopped against their advice.
+    /// The times at which a node was stopped although stopping was not safe.
     pub stopped_unsafely: Vec<Duration>,
     pub sessions: Vec<Request>,
     pub collections: Vec<Call>,
@@ -115,24 +115,24 @@ pub struct Records {
     pub loses_data: bool,
 }
 
-/// A place for a node.
+/// The state of one site: its disk, its machine and the node that runs there, if any.
 #[expect(clippy::struct_excessive_bools, reason = "what happened to it, in any combination")]
 pub(super) struct Place {
     pub(super) disk: Disk,
     pub(super) machine: Arc<Machine>,
     pub(super) running: Option<Arc<Running>>,
     leaving: bool,
-    /// Is there no more, and does not come back.
+    /// Whether the node has been removed for good.
     pub(super) gone: bool,
-    /// Who was there last.
+    /// The id of the node that last ran here.
     pub(super) last_id: Option<NodeId>,
-    /// Who was there before, and lost everything.
+    /// The ids of earlier nodes at this site that lost their disks.
     pub(super) replaced: Vec<NodeId>,
-    /// Begins without the log it had.
+    /// Whether the node's next start is without its old log.
     pub(super) fresh: bool,
-    /// Lost data, and has not been ready since.
+    /// Whether the node lost data and has not been ready since.
     pub(super) recovering: bool,
-    /// When it began without data, unless it has counted since.
+    /// When the node started without data. Cleared once it counts for quorums.
     pub(super) empty_since: Option<Duration>,
 }
 
@@ -142,19 +142,19 @@ pub struct Running {
     pub id: NodeId,
     pub node: Node,
     pub client: Arc<dyn ClientApi>,
-    pub redis: RedisPrograms,
-    pub life: CancellationToken,
+    pub redis: RedisExecutor,
+    pub stopped: CancellationToken,
     pub(super) store: Arc<Keyspace>,
 }
 
 impl Running {
-    pub fn is_home(&self) -> bool {
+    pub fn is_primary(&self) -> bool {
         let status = self.client.cluster();
-        status.home.is_some_and(|home| home.node == self.id)
+        status.primary.is_some_and(|primary| primary.node == self.id)
     }
 }
 
-/// A clock that is off.
+/// A simulated clock with its machine's offset and suspensions.
 struct SimClock {
     world: Arc<World>,
     machine: Arc<Machine>,
@@ -165,7 +165,7 @@ struct SimClock {
 pub(super) struct Machine {
     /// How far the system clock is off.
     offset_ns: AtomicI64,
-    /// From when to when its hypervisor had it stand still: it knows nothing of that time.
+    /// The periods during which the hypervisor suspended the machine. Its uptime does not include them.
     suspensions: Mutex<Vec<(Duration, Duration)>>,
 }
 
@@ -183,14 +183,14 @@ impl Clock for SimClock {
 }
 
 impl Machine {
-    /// For how long it has stood still until now.
+    /// The total time for which the machine has been suspended up to `now`.
     pub(super) fn stood_still(&self, now: Duration) -> Duration {
         let suspensions = self.suspensions.lock().unwrap();
         suspensions.iter().map(|(from, until)| now.min(*until).saturating_sub(*from)).sum()
     }
 }
 
-/// The network and its nodes refer to each other.
+/// Detaches all nodes, to break the reference cycle between the network and its nodes.
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.sites().into_iter().for_each(|site| self.network.detach(site));
@@ -246,9 +246,9 @@ impl Cluster {
         Arc::new(cluster)
     }
 
-    /// A new place, with an empty disk.
+    /// Adds a site with an empty disk.
     pub fn add_site(&self) -> Site {
-        self.note_change_of_members();
+        self.note_membership_change();
         let mut places = self.places();
         let site = Site::try_from(places.len()).unwrap();
         let place = Place {
@@ -291,18 +291,18 @@ impl Cluster {
         let others = self.sites().into_iter().filter(|other| *other != site);
         let seeds: Vec<_> =
             others.filter(|other| self.are_together(site, *other)).map(Network::addr).collect();
-        let (world, life) = (&self.world, CancellationToken::new());
+        let (world, stopped) = (&self.world, CancellationToken::new());
         let began = world.now();
         world.thaw(site);
-        let open = disk.open(world, site, &life);
+        let open = disk.open(world, site, &stopped);
         let new_id = NodeId::new(world.pick(1..u64::MAX));
         let data = if fresh { LocalData::None } else { LocalData::All };
         let identity = Identity::load(open.as_ref(), "lally", new_id).await.unwrap();
         let (metadata, last_phase) = identity.claim(open.as_ref(), data).await.unwrap();
         let start =
-            Start::decide(last_phase, data, !seeds.is_empty() || !metadata.members.is_empty());
+            Start::decide(last_phase, data, !seeds.is_empty() || !metadata.nodes.is_empty());
         let settings = self.settings(site, seeds);
-        let transport: Arc<dyn PeerTransport> = SimTransport::new(&self.network, site, &life);
+        let transport: Arc<dyn PeerTransport> = SimTransport::new(&self.network, site, &stopped);
         let me = Node::first_record(&metadata, start, &settings);
         let options = SwimOptions::new(me, "lally", world.pick(0..u64::MAX));
         let parts = NodeParts {
@@ -317,15 +317,16 @@ impl Cluster {
             hooks: Vec::new(),
         };
         let node = Node::new(parts, settings, &metadata, start);
-        let redis = RedisPrograms::new(&ClientOptions::default().into(), metadata.id.as_u64());
-        node.run_programs_of(Arc::new(redis.clone()));
+        let redis = RedisExecutor::new(&ClientOptions::default().into(), metadata.id.as_u64());
+        node.set_executor(Arc::new(redis.clone()));
         node.replay().await.unwrap();
         self.network.attach(site, metadata.id, node.replica_api());
         node.start();
         world.note("starts", site, site, Detail::Text(format!("{start:?} as {}", metadata.id)));
         let client = node.client_api();
         let store = Arc::clone(node.keyspace());
-        let running = Arc::new(Running { site, id: metadata.id, node, client, redis, life, store });
+        let running =
+            Arc::new(Running { site, id: metadata.id, node, client, redis, stopped, store });
         if let Some(place) = self.places().get_mut(&site) {
             place.last_id = Some(running.id);
             place.running = Some(running);
@@ -364,7 +365,7 @@ impl Cluster {
         }
     }
 
-    /// Ends a node without a word.
+    /// Crashes the node at `site`, without notifying its peers.
     pub fn crash(&self, site: Site) {
         let Some((running, disk)) = self.places().get_mut(&site).and_then(|place| {
             place.leaving = false;
@@ -372,7 +373,7 @@ impl Cluster {
         }) else {
             return;
         };
-        running.life.cancel();
+        running.stopped.cancel();
         self.network.detach(site);
         running.node.abandon();
         disk.crash(&self.world);
@@ -390,7 +391,7 @@ impl Cluster {
         boundary.is_none_or(|boundary| (one < boundary) == (other < boundary))
     }
 
-    /// Whether removals are soon forgotten without members that are away.
+    /// Whether tombstones are soon collected without waiting for absent nodes.
     pub fn goes_on_without(&self) -> bool {
         self.forgetfulness.max_absence < self.forgetfulness.grace
     }
@@ -423,9 +424,9 @@ impl Cluster {
             return;
         };
         self.world.note("leaves", site, site, Detail::Nothing);
-        self.note_change_of_members();
+        self.note_membership_change();
         let (now, mut records) = (self.world.now(), self.records());
-        // Nobody knows yet what a node lacks that stands still.
+        // It is not yet known which writes a frozen node is missing.
         let is_frozen =
             records.frozen.iter().any(|(_, from, until)| (*from..*until).contains(&now));
         if is_frozen || !running.node.client_api().stop_risks().is_empty() {
@@ -435,12 +436,12 @@ impl Cluster {
         let this = Arc::clone(self);
         spawn(async move {
             this.world.held(running.site, running.node.leave()).await;
-            if running.life.is_cancelled() {
+            if running.stopped.is_cancelled() {
                 return;
             }
             this.network.detach(site);
             running.node.close().await.unwrap();
-            running.life.cancel();
+            running.stopped.cancel();
             this.world.note("has left", site, site, Detail::Nothing);
             if let Some(place) = this.places().get_mut(&site)
                 && place.running.as_ref().is_some_and(|now| Arc::ptr_eq(now, &running))
@@ -471,7 +472,7 @@ impl Cluster {
         self.records().clocks_wrong_since.get_or_insert(self.world.now());
     }
 
-    /// The machine of a site stands still. When it goes on, its system clock is behind.
+    /// Suspends the machine at `site` for `lasts`. When it resumes, its system clock is behind.
     pub fn suspend(&self, site: Site, lasts: Duration) {
         self.note_wrong_clock();
         if let Some(place) = self.places().get(&site) {
@@ -496,7 +497,7 @@ impl Cluster {
         }
     }
 
-    /// No fault is left, and every node runs.
+    /// Ends all faults and starts every stopped node.
     pub async fn heal(self: &Arc<Self>) {
         self.world.note("healed", 0, 0, Detail::Nothing);
         self.network.heal();

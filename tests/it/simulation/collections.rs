@@ -30,7 +30,7 @@ const WINDOW: Duration = Duration::from_secs(2);
 /// One request, always to a majority.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// The key, or the member.
+    /// The key or member that the request targets.
     cell: Key,
     kind: Kind,
     invoked: Duration,
@@ -40,9 +40,9 @@ pub struct Call {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// By this power of two.
+    /// Increments a counter by 2 to this power.
     Increment(u32),
-    /// By one, in a window of two seconds.
+    /// Increments a rate limiter by one. Its window is two seconds.
     Limit,
     Add,
     Remove,
@@ -51,16 +51,16 @@ enum Kind {
 #[derive(Debug, Clone)]
 enum Done {
     Answered(Answer),
-    /// Nothing was done.
+    /// The request was rejected and had no effect.
     Refused,
-    /// It is not known what came of it.
+    /// The outcome is unknown.
     Unknown,
 }
 
 /// What a node reads in the end: the value of each counter and each element.
 pub type Final = (Site, BTreeMap<Key, Option<Value>>);
 
-/// A client, until `until`.
+/// Runs one client until `until`.
 pub async fn run(cluster: Arc<Cluster>, number: u8, until: Instant) {
     let mut random = StdRng::seed_from_u64(cluster.world.pick(0..u64::MAX));
     while Instant::now() < until {
@@ -70,7 +70,7 @@ pub async fn run(cluster: Arc<Cluster>, number: u8, until: Instant) {
             0..5 => {
                 let place = cluster.next_increment();
                 let key = named("c", u64::from(place / INCREMENTS));
-                // Every other one is a field of a map.
+                // Every other one is a field of a hash.
                 let is_field = (place / INCREMENTS).is_multiple_of(2);
                 let cell = if is_field { key.with_member("f").unwrap() } else { key };
                 (cell, Kind::Increment(place % INCREMENTS))
@@ -78,7 +78,7 @@ pub async fn run(cluster: Arc<Cluster>, number: u8, until: Instant) {
             5..7 => (named("l", random.random_range(0..LIMITERS)), Kind::Limit),
             rest => {
                 let set = named("e", random.random_range(0..SETS));
-                // Nobody else changes this element.
+                // No other client changes this element.
                 let element = format!("{number}-{}", random.random_range(0..4));
                 let kind = if rest == 9 { Kind::Remove } else { Kind::Add };
                 (set.with_member(element).unwrap(), kind)
@@ -106,7 +106,7 @@ pub async fn run(cluster: Arc<Cluster>, number: u8, until: Instant) {
         let answering = world.held(site, answering);
         let done = tokio::select! {
             biased;
-            () = through.life.cancelled() => Done::Unknown,
+            () = through.stopped.cancelled() => Done::Unknown,
             answer = answering => answer.map_or(Done::Refused, Done::Answered),
         };
         let returned = world.now();
@@ -115,7 +115,7 @@ pub async fn run(cluster: Arc<Cluster>, number: u8, until: Instant) {
     }
 }
 
-/// What a node reads of everything that was called.
+/// Reads from `store` the value of every key and member that `calls` targeted.
 pub fn read_all(store: &Keyspace, calls: &[Call], now: Timestamp) -> BTreeMap<Key, Option<Value>> {
     let all = calls.iter().map(|call| call.cell.clone());
     let read = |cell: Key| {
@@ -125,7 +125,7 @@ pub fn read_all(store: &Keyspace, calls: &[Call], now: Timestamp) -> BTreeMap<Ke
     all.map(read).collect()
 }
 
-/// What is missing, or was never there.
+/// Checks that counters and sets contain every acknowledged change, and none that was never made.
 pub fn collections_are_right(evidence: &Evidence) -> Vec<String> {
     let mut by_cell: BTreeMap<&Key, Vec<&Call>> = BTreeMap::new();
     for call in &evidence.collections {
@@ -133,10 +133,11 @@ pub fn collections_are_right(evidence: &Evidence) -> Vec<String> {
     }
     let is_lossy = evidence.reckless || evidence.apart || !evidence.stopped_unsafely.is_empty();
     let mut found = Vec::new();
-    // A member may have been forgotten with what only it and others like it had.
-    let given_up: BTreeSet<_> = evidence.quarantined.iter().map(|(part, _)| part.cell()).collect();
+    // A node may have been forgotten with what only it and others like it had.
+    let quarantined: BTreeSet<_> =
+        evidence.quarantined.iter().map(|(part, _)| part.cell()).collect();
     for (cell, calls) in by_cell {
-        let is_lossy = is_lossy || given_up.contains(cell);
+        let is_lossy = is_lossy || quarantined.contains(cell);
         for (site, finals) in &evidence.final_collections {
             let value = finals.get(cell).cloned().flatten();
             let wrong = match calls[0].kind {
@@ -179,9 +180,9 @@ fn wrong_count(
     }
     let (missing, strange) = (certain & !counted, counted & !possible);
     if strange != 0 {
-        return Some(format!("{counted:b} has {strange:b}, which nobody has added"));
+        return Some(format!("{counted:b} has {strange:b}, which no client has added"));
     }
-    (missing != 0 && !is_lossy).then(|| format!("{counted:b} lacks {missing:b}"))
+    (missing != 0 && !is_lossy).then(|| format!("{counted:b} is missing {missing:b}"))
 }
 
 /// An element whose changes are all certain is there if it was added last.
@@ -194,7 +195,7 @@ fn wrong_element(evidence: &Evidence, calls: &[&Call], is_there: bool) -> Option
     (is_judged && !is_right).then(|| format!("there: {is_there} after {last:?}"))
 }
 
-/// Whether more than half of all that counted anywhere meanwhile have it, and no power cut takes it from all of them.
+/// Whether the call must survive: a majority of all replicas of that time has it, and no power cut can erase it.
 fn is_certain(evidence: &Evidence, call: &Call) -> bool {
     let Done::Answered(answer) = &call.done else { return false };
     let replicas = evidence.replicas_between(call.invoked, call.returned);

@@ -1,9 +1,8 @@
 //! The disk of a simulated node: its log and its metadata, which outlive the node that writes them.
 //!
-//! Under the policy `always` an append returns when it is synced; what a crash or a power cut finds
-//! unsynced may be gone, from any place on. Under `everysec` an append returns when the operating
-//! system has it: a crash of the process loses nothing, a power cut what came in the last two seconds,
-//! from any place on.
+//! Under the fsync policy `always`, an append returns once it is synced. A crash or power cut may drop any suffix
+//! of the unsynced records. Under `everysec`, an append returns once the operating system has it. A process crash
+//! then loses nothing, and a power cut may drop any suffix of the last two seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -24,21 +23,21 @@ use super::world::{Detail, Restamped, Site, World};
 #[derive(Clone, Default)]
 pub struct Disk(Arc<Mutex<Contents>>);
 
-/// How far ahead of every clock there ever was an entry may be that a node takes in: the drift that is
-/// allowed, and the little by which a node that restarts may be ahead itself.
+/// How far an accepted entry may be ahead of the fastest clock so far: the allowed drift, plus the small amount
+/// by which a restarted node may be ahead.
 const MAX_AHEAD_NS: u64 = 600_000_000;
 
-/// What a power cut may take under `everysec`: a sync every second, and one that takes as long.
+/// The window that a power cut may lose under `everysec`: one second between syncs, plus one for the sync.
 const UNSYNCED: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct Contents {
     records: Vec<LogRecord>,
-    /// When each of them was appended.
+    /// The time at which each record was appended.
     appended: Vec<Duration>,
-    /// The places of those that continue an append.
+    /// The positions of records that are not the first of their append.
     continuing: BTreeSet<i64>,
-    /// How many of them are synced.
+    /// The number of synced records.
     synced: usize,
     /// How many places records have moved towards the beginning when the log was compacted.
     moved: i64,
@@ -49,7 +48,7 @@ struct Contents {
 }
 
 impl Contents {
-    /// The place of a record, wherever it moves.
+    /// The position of the record at index `at`. Unlike the index, it does not change with compaction.
     fn place(&self, at: usize) -> i64 {
         i64::try_from(at).unwrap() + self.moved
     }
@@ -59,12 +58,13 @@ impl Contents {
         self.synced = self.synced.max(at);
     }
 
-    /// Puts this in the place of so many records, clock bounds and horizons aside. How many there
-    /// are instead.
+    /// Replaces the first `before` records with `snapshot`, but keeps clock bounds and GC watermarks. Returns the
+    /// number of records that take their place.
     fn compact(&mut self, before: usize, snapshot: Vec<LogRecord>) -> usize {
         let (since, appended) = (self.records.split_off(before), self.appended.split_off(before));
-        let is_mark =
-            |record: &LogRecord| matches!(record, LogRecord::ClockBound(_) | LogRecord::Horizon(_));
+        let is_mark = |record: &LogRecord| {
+            matches!(record, LogRecord::ClockBound(_) | LogRecord::GcWatermark(_))
+        };
         self.records.retain(is_mark);
         self.records.extend(snapshot);
         let after = self.records.len();
@@ -76,7 +76,7 @@ impl Contents {
         after
     }
 
-    /// At most this many records are left. As the port demands, an append stays as a whole or not at all.
+    /// Truncates the log to at most `left` records. As the port requires, an append is kept whole or not at all.
     fn cut(&mut self, mut left: usize) {
         while left > 0 && self.continuing.contains(&self.place(left)) {
             left -= 1;
@@ -88,14 +88,14 @@ impl Contents {
     }
 }
 
-/// What a log says.
+/// The state that replaying a log produces.
 #[derive(Debug, Clone, Default)]
 pub struct Kept {
-    /// The newest entry of every key, tombstones that may be forgotten included.
+    /// The newest entry of every key, including tombstones that may be collected.
     pub newest: BTreeMap<Key, Entry>,
-    /// Up to where they may be.
-    pub horizon: Timestamp,
-    /// The tombstones that were, when the horizon was cancelled.
+    /// The GC watermark: tombstones up to this time may be collected.
+    pub gc_watermark: Timestamp,
+    /// The tombstones that had been collected when the GC watermark was withdrawn.
     pub forgotten_before: BTreeMap<Key, Version>,
 }
 
@@ -121,30 +121,30 @@ impl Kept {
                     held.version.timestamp = *timestamp;
                 }
             }
-            LogRecord::Horizon(Timestamp::ZERO) => {
+            LogRecord::GcWatermark(Timestamp::ZERO) => {
                 self.forgotten_before.extend(self.forgotten());
                 self.newest = self.held();
-                self.horizon = Timestamp::ZERO;
+                self.gc_watermark = Timestamp::ZERO;
             }
-            LogRecord::Horizon(reached) => self.horizon = self.horizon.max(*reached),
+            LogRecord::GcWatermark(reached) => self.gc_watermark = self.gc_watermark.max(*reached),
             LogRecord::ClockBound(_) => {}
         }
     }
 
-    /// What a node holds that reads this log.
+    /// The entries that a node holds after replaying this log.
     pub fn held(&self) -> BTreeMap<Key, Entry> {
         let held = self.newest.iter().filter(|(_, entry)| !self.is_forgotten(entry));
         held.map(|(key, entry)| (key.clone(), entry.clone())).collect()
     }
 
-    /// The tombstones that it forgets.
+    /// The tombstones that a node collects after replaying this log.
     pub fn forgotten(&self) -> BTreeMap<Key, Version> {
         let forgotten = self.newest.iter().filter(|(_, entry)| self.is_forgotten(entry));
         forgotten.map(|(key, entry)| (key.clone(), entry.version)).collect()
     }
 
     fn is_forgotten(&self, entry: &Entry) -> bool {
-        entry.is_tombstone() && entry.version.timestamp <= self.horizon
+        entry.is_tombstone() && entry.version.timestamp <= self.gc_watermark
     }
 }
 
@@ -190,14 +190,19 @@ impl Disk {
         kept
     }
 
-    /// The disk as one life of a node uses it.
-    pub fn open(&self, world: &Arc<World>, site: Site, life: &CancellationToken) -> Arc<OpenDisk> {
+    /// Opens the disk for one run of a node, which ends when `stopped` is cancelled.
+    pub fn open(
+        &self,
+        world: &Arc<World>,
+        site: Site,
+        stopped: &CancellationToken,
+    ) -> Arc<OpenDisk> {
         Arc::new(OpenDisk {
             disk: self.clone(),
             world: Arc::clone(world),
             site,
-            life: life.clone(),
-            life_state: Mutex::default(),
+            stopped: stopped.clone(),
+            incarnation_state: Mutex::default(),
         })
     }
 
@@ -206,18 +211,17 @@ impl Disk {
     }
 }
 
-/// The disk in the hands of one life of a node. When that is over it does nothing any more, and
-/// whoever waits for it waits for ever.
+/// The disk as used by one run of a node. Once that run has ended, all calls hang forever.
 pub struct OpenDisk {
     disk: Disk,
     world: Arc<World>,
     site: Site,
-    life: CancellationToken,
-    life_state: Mutex<LifeState>,
+    stopped: CancellationToken,
+    incarnation_state: Mutex<IncarnationState>,
 }
 
 #[derive(Default)]
-struct LifeState {
+struct IncarnationState {
     replayed: bool,
     closed: bool,
     appended: u64,
@@ -229,12 +233,12 @@ impl OpenDisk {
         if !hangs_for.is_zero() {
             tokio::time::sleep(hangs_for).await;
         }
-        if self.life.is_cancelled() {
+        if self.stopped.is_cancelled() {
             std::future::pending::<()>().await;
         }
     }
 
-    /// No version enters a node that is further ahead than the drift that is allowed.
+    /// Reports a violation if the write's version is further ahead than the allowed drift.
     fn check_time(&self, write: &KeyedEntry) {
         let ahead = write.entry.version.timestamp.nanos_after(self.world.latest());
         if ahead > MAX_AHEAD_NS {
@@ -255,7 +259,7 @@ impl OpenDisk {
 #[async_trait]
 impl OpLog for OpenDisk {
     async fn replay(&self, mut visitor: Box<dyn ReplayVisitor>) -> Result<Replayed, LogError> {
-        self.life_state.lock().unwrap().replayed = true;
+        self.incarnation_state.lock().unwrap().replayed = true;
         let records = self.disk.contents().records.clone();
         let replayed = Replayed { records: records.len() as u64, ..Replayed::default() };
         for record in records {
@@ -268,7 +272,7 @@ impl OpLog for OpenDisk {
         self.world.thawed(self.site).await;
         self.alive().await;
         {
-            let mut state = self.life_state.lock().unwrap();
+            let mut state = self.incarnation_state.lock().unwrap();
             assert!(state.replayed, "append before replay");
             if state.closed {
                 return Err(LogError::Closed);
@@ -349,7 +353,7 @@ impl OpLog for OpenDisk {
     }
 
     fn stats(&self) -> LogStats {
-        let appended = self.life_state.lock().unwrap().appended;
+        let appended = self.incarnation_state.lock().unwrap().appended;
         LogStats { appended, ..LogStats::default() }
     }
 
@@ -363,7 +367,7 @@ impl OpLog for OpenDisk {
 
     async fn close(&self) -> Result<(), LogError> {
         self.alive().await;
-        self.life_state.lock().unwrap().closed = true;
+        self.incarnation_state.lock().unwrap().closed = true;
         let mut contents = self.disk.contents();
         contents.synced = contents.records.len();
         Ok(())
@@ -396,7 +400,7 @@ impl MetadataStore for OpenDisk {
     }
 }
 
-/// What nodes found to be of keys removed and forgotten; it is never lost.
+/// A simulated quarantine. It records entries in the `World`, so they are never lost.
 pub struct SimQuarantine {
     pub world: Arc<World>,
     pub site: Site,

@@ -1,5 +1,5 @@
-//! Histories that never happened: each check accepts the right one and rejects one that is wrong in
-//! what it is there for.
+//! Tests of the checks, with fabricated histories. Each check must accept a valid history and reject one with the
+//! violation that it targets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -91,7 +91,7 @@ fn all_hold(evidence: &mut Evidence, entry: &Entry) {
         digest: Digest::from_u64(7),
         entries: entries.clone(),
         logged: entries.clone(),
-        horizon: Timestamp::ZERO,
+        gc_watermark: Timestamp::ZERO,
         forgotten: BTreeMap::new(),
         forgotten_before: BTreeMap::new(),
     };
@@ -115,13 +115,13 @@ fn rejected_by(evidence: &Evidence) -> Vec<&'static str> {
 }
 
 #[test]
-fn right_histories_pass_all_checks() {
+fn valid_histories_pass_all_checks() {
     assert_eq!(rejected_by(&right()), Vec::<&str>::new());
     assert_eq!(rejected_by(&removed()), Vec::<&str>::new());
 }
 
 #[test]
-fn replicas_that_differ_are_rejected() {
+fn divergent_replicas_are_rejected() {
     let mut by_digest = right();
     by_digest.finals[1].digest = Digest::from_u64(8);
     assert_eq!(rejected_by(&by_digest), ["all hold the same"]);
@@ -132,14 +132,14 @@ fn replicas_that_differ_are_rejected() {
 }
 
 #[test]
-fn a_store_that_its_log_does_not_bring_back_is_rejected() {
+fn store_that_differs_from_its_log_is_rejected() {
     let mut evidence = right();
     evidence.finals[2].logged = BTreeMap::from([(key(), live(10, 0, "a"))]);
     assert_eq!(rejected_by(&evidence), ["what the store holds, the log holds"]);
 }
 
 #[test]
-fn a_missing_acknowledged_write_is_rejected_unless_it_was_lost_with_every_disk_it_was_on() {
+fn missing_acknowledged_write_is_rejected_unless_all_its_disks_died() {
     let mut evidence = right();
     all_hold(&mut evidence, &live(10, 0, "a"));
     evidence.ops.truncate(2);
@@ -153,14 +153,14 @@ fn a_missing_acknowledged_write_is_rejected_unless_it_was_lost_with_every_disk_i
 }
 
 #[test]
-fn a_removal_that_is_missing_is_rejected_although_its_version_was_not_told() {
+fn lost_delete_is_rejected_even_if_reply_had_no_version() {
     let mut evidence = removed();
     all_hold(&mut evidence, &live(20, 1, "b"));
     assert_eq!(rejected_by(&evidence), ["no acknowledged write is missing"]);
 }
 
 #[test]
-fn a_removed_key_that_is_back_is_rejected() {
+fn resurrected_key_is_rejected() {
     let mut evidence = removed();
     for state in &mut evidence.finals {
         state.entries = BTreeMap::from([(key(), live(20, 1, "b"))]);
@@ -169,7 +169,7 @@ fn a_removed_key_that_is_back_is_rejected() {
 }
 
 #[test]
-fn what_nobody_wrote_is_rejected() {
+fn invented_value_is_rejected() {
     let mut read = right();
     read.ops[2] = get(30, Some((20, "x")));
     assert_eq!(rejected_by(&read), ["nothing is invented"]);
@@ -182,7 +182,7 @@ fn what_nobody_wrote_is_rejected() {
 }
 
 #[test]
-fn a_version_with_two_contents_or_two_keys_is_rejected() {
+fn version_with_two_contents_or_two_keys_is_rejected() {
     let mut contents = right();
     contents.seen.get_mut(&(key(), version(10, 0))).unwrap().conflict = Some(Content::Tombstone);
     assert_eq!(rejected_by(&contents), ["nothing is invented"]);
@@ -194,14 +194,14 @@ fn a_version_with_two_contents_or_two_keys_is_rejected() {
 }
 
 #[test]
-fn a_refused_write_that_happened_is_rejected() {
+fn failed_write_that_took_effect_is_rejected() {
     let mut evidence = right();
     evidence.ops[0].outcome = Outcome::Refused(ClientError::ShuttingDown);
     assert_eq!(rejected_by(&evidence), ["what was refused was not done"]);
 }
 
 #[test]
-fn a_read_that_misses_an_acknowledged_write_is_rejected_if_their_quorums_overlap() {
+fn stale_read_is_rejected_if_quorums_overlap() {
     for shown in [Some((10, "a")), None] {
         let mut evidence = right();
         evidence.ops[2] = get(30, shown);
@@ -216,10 +216,9 @@ fn a_read_that_misses_an_acknowledged_write_is_rejected_if_their_quorums_overlap
     }
 }
 
-/// Nobody acknowledged the write that one of them saw.
-/// As two parts of a cluster do that started apart, and each of which took itself for all of it.
+/// Two parts of a cluster that restarted separately could each compute a majority from their own part only.
 #[test]
-fn after_a_restart_of_all_nodes_majorities_overlap_whatever_they_were_computed_from() {
+fn majorities_must_overlap_after_full_cluster_restart() {
     let mut evidence = right();
     evidence.replicas = vec![(ms(0), BTreeSet::from([0, 1, 2, 3, 4]))];
     evidence.ops[2] = get(30, Some((10, "a")));
@@ -229,13 +228,13 @@ fn after_a_restart_of_all_nodes_majorities_overlap_whatever_they_were_computed_f
     assert_eq!(rejected_by(&evidence), Vec::<&str>::new());
     evidence.restarts = vec![(ms(5), ms(100))];
     assert_eq!(rejected_by(&evidence), ["reads see acknowledged writes"]);
-    // Who has left meanwhile counts for the one, and not for the other.
+    // After a membership change, a node may count for one operation and not for the other.
     evidence.restarts = vec![(ms(5), ms(28))];
     assert_eq!(rejected_by(&evidence), Vec::<&str>::new());
 }
 
 #[test]
-fn a_confirmed_read_that_goes_back_is_rejected() {
+fn non_monotonic_confirmed_read_is_rejected() {
     for shown in [Some((20, "b")), None] {
         let mut evidence = right();
         evidence.ops[1].outcome = Outcome::Unknown;
@@ -253,7 +252,7 @@ fn a_confirmed_read_that_goes_back_is_rejected() {
 }
 
 #[test]
-fn a_read_of_nothing_is_right_only_after_a_removal() {
+fn empty_read_is_valid_only_after_delete() {
     let mut evidence = removed();
     evidence.ops.push(get(50, None));
     assert_eq!(rejected_by(&evidence), Vec::<&str>::new());
@@ -262,7 +261,7 @@ fn a_read_of_nothing_is_right_only_after_a_removal() {
 }
 
 #[test]
-fn a_later_write_with_an_earlier_version_is_rejected() {
+fn later_write_with_earlier_version_is_rejected() {
     let mut evidence = right();
     evidence.ops[1] = add(5, 1, 20, "b");
     evidence.seen.remove(&(key(), version(20, 1)));
@@ -273,35 +272,35 @@ fn a_later_write_with_an_earlier_version_is_rejected() {
 }
 
 #[test]
-fn a_newcomer_that_counts_without_what_a_majority_acknowledged_is_rejected() {
+fn new_node_counting_without_majority_writes_is_rejected() {
     let mut evidence = right();
     let held = BTreeMap::from([(key(), version(10, 0))]);
     let newcomer =
-        Newcomer { site: 2, started: ms(26), counted: ms(40), held, horizon: Timestamp::ZERO };
+        Newcomer { site: 2, started: ms(26), counted: ms(40), held, gc_watermark: Timestamp::ZERO };
     evidence.newcomers = vec![newcomer];
     assert_eq!(rejected_by(&evidence), ["a newcomer has what was acknowledged"]);
     evidence.newcomers[0].started = ms(24);
     assert_eq!(rejected_by(&evidence), Vec::<&str>::new());
 }
 
-/// All have removed the key, and forgotten that.
+/// A history in which the key was deleted and all nodes have collected its tombstone.
 fn forgotten() -> Evidence {
     let mut evidence = removed();
     for state in &mut evidence.finals {
         state.entries.clear();
         state.logged.clear();
-        state.horizon = Timestamp::from_nanos(40);
+        state.gc_watermark = Timestamp::from_nanos(40);
         state.forgotten = BTreeMap::from([(key(), version(40, 2))]);
     }
     evidence
 }
 
 #[test]
-fn a_key_that_was_removed_and_forgotten_may_be_nowhere_but_one_that_was_not_may_not() {
+fn key_may_be_absent_only_if_its_tombstone_was_collected() {
     assert_eq!(rejected_by(&forgotten()), Vec::<&str>::new());
     let mut too_early = forgotten();
     for state in &mut too_early.finals {
-        state.horizon = Timestamp::from_nanos(39);
+        state.gc_watermark = Timestamp::from_nanos(39);
     }
     assert_eq!(rejected_by(&too_early), ["no acknowledged write is missing"]);
     // A cluster of one had forgotten it, and then joined the others, which never had the key.
@@ -316,9 +315,9 @@ fn a_key_that_was_removed_and_forgotten_may_be_nowhere_but_one_that_was_not_may_
 }
 
 #[test]
-fn a_forgotten_key_that_is_back_is_rejected() {
+fn key_resurrected_after_tombstone_gc_is_rejected() {
     let mut evidence = forgotten();
-    // Nobody acknowledged the removal.
+    // The removal was not acknowledged.
     evidence.ops[3].outcome = Outcome::Unknown;
     for state in &mut evidence.finals {
         state.entries = BTreeMap::from([(key(), live(20, 1, "b"))]);
@@ -328,7 +327,7 @@ fn a_forgotten_key_that_is_back_is_rejected() {
 }
 
 #[test]
-fn a_value_that_is_taken_out_without_quarantine_is_rejected() {
+fn value_expunged_without_quarantine_is_rejected() {
     let mut evidence = forgotten();
     evidence.expunged = BTreeSet::from([(key(), version(20, 1)), (key(), version(40, 2))]);
     assert_eq!(rejected_by(&evidence), ["what is taken out is in quarantine"]);
@@ -336,9 +335,9 @@ fn a_value_that_is_taken_out_without_quarantine_is_rejected() {
     assert_eq!(rejected_by(&evidence), Vec::<&str>::new());
 }
 
-/// The only node that had it was away for too long.
+/// The only node that had the write was away for too long.
 #[test]
-fn a_write_that_is_given_up_is_rejected_if_a_majority_acknowledged_it() {
+fn write_dropped_by_resync_is_rejected_if_majority_acknowledged_it() {
     let mut evidence = right();
     all_hold(&mut evidence, &live(10, 0, "a"));
     evidence.ops.truncate(2);
@@ -350,9 +349,9 @@ fn a_write_that_is_given_up_is_rejected_if_a_majority_acknowledged_it() {
     assert_eq!(rejected_by(&evidence), Vec::<&str>::new());
 }
 
-/// What it had of the key in the end was given up; the write was replaced by that before.
+/// A node overwrites the write, then a full resync drops the newer value.
 #[test]
-fn a_write_that_was_replaced_by_one_that_is_given_up_is_rejected_if_another_node_had_it() {
+fn overwritten_write_lost_in_resync_is_rejected_if_peer_had_it() {
     let mut evidence = right();
     all_hold(&mut evidence, &live(10, 0, "a"));
     evidence.ops[2] = add(30, 1, 30, "c");
@@ -373,7 +372,7 @@ fn a_write_that_was_replaced_by_one_that_is_given_up_is_rejected_if_another_node
 }
 
 #[test]
-fn a_copy_that_was_lost_with_the_power_may_be_unseen_but_not_lost() {
+fn power_cut_excuses_stale_read_but_not_lost_write() {
     let mut evidence = right();
     evidence.ops[2] = get(30, Some((10, "a")));
     evidence.cut = vec![Destroyed { key: key(), above: None, up_to: version(20, 1) }];
@@ -383,7 +382,7 @@ fn a_copy_that_was_lost_with_the_power_may_be_unseen_but_not_lost() {
 }
 
 #[test]
-fn a_key_that_is_no_register_is_rejected() {
+fn non_linearizable_key_is_rejected() {
     let confirmed = |began, shown| {
         let consistency = Consistency::Confirmed;
         Op { consistency, ..get(began, shown) }
@@ -399,14 +398,14 @@ fn a_key_that_is_no_register_is_rejected() {
     see(&mut lost, &live(5, 1, "b"), 21);
     all_hold(&mut lost, &live(10, 0, "a"));
     assert!(rejected_by(&lost).contains(&"each key is a register"));
-    // By less than a majority it may.
+    // That is allowed for a write without a majority.
     let Outcome::Answered(answer) = &mut lost.ops[1].outcome else { panic!() };
     (answer.required, answer.achieved) = (1, 1);
     assert!(!rejected_by(&lost).contains(&"each key is a register"));
 }
 
 #[test]
-fn a_request_that_is_late_and_a_bound_that_was_broken_are_rejected() {
+fn late_request_and_exceeded_bound_are_rejected() {
     let mut late = right();
     late.ops[2].returned = ms(30 + 1_251);
     assert_eq!(rejected_by(&late), ["no bound is broken"]);

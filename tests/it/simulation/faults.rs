@@ -22,18 +22,18 @@ pub enum Step {
     /// The log is compacted.
     Compact(Site),
     PowerCut(Site),
-    /// A node is no more, and does not come back.
+    /// A node is shut down for good.
     End(Site, Ending),
-    /// An operator has a dead member forgotten.
+    /// An operator tells the cluster to forget a dead node.
     Forget(Site),
     Start(Site),
     Wipe(Site, Loss),
     Leave(Site),
-    /// A node that was never there.
+    /// A new node joins.
     Join,
     /// The system clock of a machine is off by this many nanoseconds.
     Skew(Site, i64),
-    /// A machine stands still for this long, without knowing.
+    /// The machine is suspended for this long, and does not notice.
     Suspend(Site, Duration),
     DiskFull(Site, bool),
 }
@@ -41,8 +41,8 @@ pub enum Step {
 /// Steps with their times, in order.
 pub type Schedule = Vec<(Duration, Step)>;
 
-/// Draws the faults of `lasting` among this many sites; `with_an_absence`: one of them is that a site
-/// is away for long, from early on.
+/// Draws a schedule of faults for `sites` sites over the time `lasting`. If `with_an_absence` is set, one site
+/// is also away for a long time, starting early.
 pub fn schedule(world: &World, sites: Site, lasting: Duration, with_an_absence: bool) -> Schedule {
     let mut drawn = Drawn { world, sites, lasting, steps: Vec::new() };
     // Most seeds have a few kinds of faults, so that each kind is also seen without the others.
@@ -90,7 +90,7 @@ impl Drawn<'_> {
                 let loss = if world.chance(700) { Loss::Everything } else { Loss::Log };
                 self.push(at, Step::Wipe(site, loss));
                 if world.chance(500) {
-                    // What it needs is hard to come by.
+                    // Make it hard for the wiped node to fetch its data.
                     let noise = Noise { resets: 500, lost_replies: 200, ..Noise::default() };
                     self.push(at, Step::Noise(noise));
                     self.push(at + world.millis(3_000..12_000), Step::Noise(Noise::default()));
@@ -140,8 +140,8 @@ impl Drawn<'_> {
                 self.push(at + lasts + after, Step::Skew(site, 0));
             }
             ABSENCE => {
-                // Away for longer than others wait before they forget without it; alone, dead, or
-                // forgotten itself.
+                // The site is away for longer than its peers wait before they collect tombstones without it. It is isolated or
+                // crashed, and may also be forgotten.
                 let back = at + world.millis(9_000..25_000);
                 if world.chance(400) {
                     let ways = self.apart(site);
@@ -179,7 +179,7 @@ impl Drawn<'_> {
         }
     }
 
-    /// Perhaps a compaction, under way or done when the site goes down.
+    /// With probability 1/2, schedules a compaction that is running or just done when the site goes down.
     fn compact_before(&mut self, at: Duration, site: Site) {
         if self.world.chance(500) {
             self.push(at.saturating_sub(self.world.millis(0..200)), Step::Compact(site));
@@ -196,13 +196,13 @@ impl Drawn<'_> {
         Site::try_from(self.world.pick(0..u64::from(self.sites))).unwrap()
     }
 
-    /// All ways to a site and from it.
+    /// All links to and from `site`.
     fn apart(&self, site: Site) -> Vec<(Site, Site)> {
         let others = (0..self.sites).filter(|other| *other != site);
         others.flat_map(|other| [(site, other), (other, site)]).collect()
     }
 
-    /// Halves, one apart, one-way, or a bridge.
+    /// Picks the links to cut: two halves, one isolated site, a one-way cut, or two halves joined by a bridge.
     fn cut(&self) -> Vec<(Site, Site)> {
         let all = || 0..self.sites;
         let (one, other) = (self.site(), self.site());
@@ -240,7 +240,7 @@ impl Drawn<'_> {
         }
     }
 
-    /// Within the drift that is allowed, or beyond, forwards or back.
+    /// Picks a clock offset in nanoseconds. It may be ahead or behind, and within or beyond the allowed drift.
     fn offset(&self) -> i64 {
         const HOUR: u64 = 3_600_000_000_000;
         let bounds = [400_000_000, 6_000_000_000, HOUR, 30 * 24 * HOUR];
@@ -262,8 +262,8 @@ impl Drawn<'_> {
     }
 }
 
-/// Carries a step out.
-pub async fn carry_out(cluster: &Arc<Cluster>, step: Step) {
+/// Executes one step of a schedule.
+pub async fn execute(cluster: &Arc<Cluster>, step: Step) {
     cluster.world.note("fault", 0, 0, Detail::Text(format!("{step:?}")));
     match step {
         Step::Cut(ways) => cluster.network.cut(&ways),

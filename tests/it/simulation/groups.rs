@@ -8,11 +8,11 @@ use tokio::time::{Instant, sleep};
 use super::redis_checks::{Promises, What};
 use super::redis_clients::Client;
 
-/// Entries are known by their values.
+/// Tracks which stream entries were added and delivered. Entries are identified by their values.
 #[derive(Default)]
 pub struct Deliveries {
     added: RefCell<BTreeSet<String>>,
-    /// How often each was delivered as a new one.
+    /// How often each entry was delivered as new.
     delivered: RefCell<BTreeMap<String, u32>>,
 }
 
@@ -62,12 +62,12 @@ impl Deliveries {
         Ok(entries(&reply).map(|(id, _)| id.clone()).collect())
     }
 
-    /// Takes the rest, as after a crash of all consumers. Returns how many entries were delivered.
+    /// Reads and claims all remaining entries, checks the deliveries, and returns how many entries were delivered.
     pub async fn check(
         &self,
         client: &mut Client<'_>,
         promises: Promises,
-        given_up: bool,
+        had_resync: bool,
     ) -> Result<u64, String> {
         self.read(client, "last").await?;
         let pending = call(client, "XAUTOCLAIM events group last 0 0 COUNT 100000").await?;
@@ -77,8 +77,8 @@ impl Deliveries {
         if let Some((value, _)) = twice.filter(|_| promises >= Promises::Acknowledged) {
             return Err(format!("the entry {value} was delivered twice"));
         }
-        // With quorums of 1, what only a member had that was given up is in its quarantine.
-        let kept = added.iter().filter(|_| promises >= Promises::Acknowledged || !given_up);
+        // With quorums of 1, entries held only by a node that needed a full resync end up in its quarantine.
+        let kept = added.iter().filter(|_| promises >= Promises::Acknowledged || !had_resync);
         let is_missed =
             |value: &&String| !delivered.contains_key(*value) && !pending.contains(value);
         match kept.chain(entries(&left).map(|(_, value)| value)).find(is_missed) {

@@ -24,36 +24,36 @@ pub struct Evidence {
     pub ops: Vec<Op>,
     /// Every version that entered a log anywhere.
     pub seen: BTreeMap<(Key, Version), Seen>,
-    /// Whose copies counted, from these times on.
+    /// The sites whose copies counted for quorums, from each of these times on.
     pub replicas: Vec<(Duration, BTreeSet<Site>)>,
     pub destroyed: Vec<Destroyed>,
-    /// Nodes that began without data, when they counted.
+    /// Nodes that started without data, as they were when they first counted for quorums.
     pub newcomers: Vec<Newcomer>,
     /// What the nodes hold in the end.
     pub finals: Vec<FinalState>,
-    /// Versions that a node took out, as of keys removed and forgotten.
+    /// Versions that a node expunged because their keys were deleted and the tombstones collected.
     pub expunged: BTreeSet<(Key, Version)>,
     /// Versions that were put into quarantine.
     pub quarantined: BTreeSet<(Key, Version)>,
-    /// Whether a node forgot a removal while things went wrong.
+    /// Whether a node collected a tombstone while faults were active.
     pub collected: bool,
-    /// Whether several members may have lost their data at a time.
+    /// Whether several nodes may have lost their data at a time.
     pub reckless: bool,
     /// Whether two clusters were founded apart, and met later.
     pub apart: bool,
-    /// When nodes were stopped against their advice: others lacked something that they had, perhaps.
+    /// The times at which a node was stopped unsafely: it may have had data that its peers were missing.
     pub stopped_unsafely: Vec<Duration>,
-    /// Times from a moment at which no node ran to the next change of who is a member.
+    /// Periods from a moment at which no node ran until the next membership change.
     pub restarts: Vec<(Duration, Duration)>,
-    /// Copies that nodes acknowledged and lost with the power.
+    /// Copies that nodes acknowledged and then lost in a power cut.
     pub cut: Vec<Destroyed>,
     /// When which processes were frozen, from and to.
     pub frozen: Vec<(Site, Duration, Duration)>,
-    /// Bounds that did not hold while it ran.
+    /// The bounds that were exceeded during the run.
     pub overruns: Vec<String>,
-    /// Requests for keys that expire, which are nowhere else.
+    /// Requests for keys that expire. They are not included in `ops`.
     pub sessions: Vec<Request>,
-    /// The same for counters and sets, and what nodes read of them in the end.
+    /// Requests for counters and sets. They are not included in `ops`.
     pub collections: Vec<Call>,
     pub final_collections: Vec<Final>,
     /// Keys whose memory was not freed after they had expired.
@@ -68,7 +68,7 @@ pub struct Evidence {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Op {
     pub client: u8,
-    /// Through which node.
+    /// The site of the node that received the request.
     pub site: Site,
     pub node: NodeId,
     pub kind: OpKind,
@@ -86,7 +86,7 @@ pub fn text_of(value: &Value) -> &str {
     std::str::from_utf8(value.as_bytes()).unwrap()
 }
 
-/// What was asked.
+/// The kind of a client operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OpKind {
     Get,
@@ -94,18 +94,17 @@ pub enum OpKind {
     Remove,
 }
 
-/// What came of it.
+/// The result of a client operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     Answered(Answer),
-    /// Nothing was done.
+    /// The request was rejected and had no effect.
     Refused(ClientError),
-    /// The node went away.
+    /// The node went down before it replied.
     Unknown,
 }
 
-/// Versions of a key that were on no disk any more when one was lost, or not on one: those above the
-/// first and up to the second.
+/// A range of lost versions of a key: those greater than `above`, up to and including `up_to`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Destroyed {
     pub key: Key,
@@ -113,29 +112,29 @@ pub struct Destroyed {
     pub up_to: Version,
 }
 
-/// A node that began empty, at the moment from which on it counts.
+/// A node that started empty, at the moment when it first counted for quorums.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Newcomer {
     pub site: Site,
     pub started: Duration,
     pub counted: Duration,
     pub held: BTreeMap<Key, Version>,
-    pub horizon: Timestamp,
+    pub gc_watermark: Timestamp,
 }
 
-/// A node at the end.
+/// A node's state at the end of the simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FinalState {
     pub site: Site,
     pub digest: Digest,
     pub entries: BTreeMap<Key, Entry>,
-    /// What it would hold if it read its log.
+    /// The entries that the node would hold after replaying its log.
     pub logged: BTreeMap<Key, Entry>,
-    /// Up to where it is certified.
-    pub horizon: Timestamp,
-    /// The tombstones that it forgot.
+    /// The node's GC watermark.
+    pub gc_watermark: Timestamp,
+    /// The tombstones that the node has collected.
     pub forgotten: BTreeMap<Key, Version>,
-    /// Those that it had forgotten before it joined others.
+    /// The tombstones that the node had collected before it joined another cluster.
     pub forgotten_before: BTreeMap<Key, Version>,
 }
 
@@ -163,10 +162,10 @@ impl Op {
     }
 }
 
-/// How long a removal may go on after an answer that was no success.
+/// How long a delete may still be running after an unsuccessful reply.
 pub const GOES_ON: Duration = Duration::from_secs(10);
 
-/// Whether two are removals of one key through one node at the same time.
+/// Whether `other` and `op` are overlapping deletes of the same key through the same node.
 fn works_on_too(other: &Op, op: &Op) -> bool {
     let ends = match other.success() {
         Some(_) => other.returned,
@@ -177,8 +176,8 @@ fn works_on_too(other: &Op, op: &Op) -> bool {
 }
 
 impl Evidence {
-    /// The same with every version under the timestamp that it had in the end. Versions that were replaced
-    /// before, on that node alone, were as far ahead, unless they are from an earlier start with another error.
+    /// Rewrites the evidence so that each restamped version has its corrected timestamp. Older versions that only
+    /// that node had are shifted by the same amount, unless they are from an earlier run with another clock error.
     pub fn with_right_times(mut self, restamped: &[Restamped]) -> Self {
         let mut wrong = Vec::new();
         for Restamped { site, key, version, timestamp } in restamped {
@@ -223,9 +222,8 @@ impl Evidence {
         }
     }
 
-    /// The version under which a write was acknowledged. That of a removal of nothing is not told;
-    /// it is the last tombstone that its coordinator stamped meanwhile, unless that was working on
-    /// several removals of the key.
+    /// The version with which a write was acknowledged. A delete of a missing key returns no version. Its version is
+    /// then the last tombstone that its coordinator stamped meanwhile, or `None` if several such deletes overlapped.
     pub fn acknowledged(&self, op: &Op) -> Option<Version> {
         let answer = op.success().filter(|_| op.is_write())?;
         if let Some(timestamp) = answer.timestamp {
@@ -251,40 +249,39 @@ impl Evidence {
             .any(|lost| lost.key == *key && Some(version) > lost.above && version <= lost.up_to)
     }
 
-    /// Whether a node lost its copy of this version with the power.
+    /// Whether a node lost its copy of this version in a power cut.
     pub fn is_cut(&self, key: &Key, version: Version) -> bool {
         self.cut
             .iter()
             .any(|lost| lost.key == *key && Some(version) > lost.above && version <= lost.up_to)
     }
 
-    /// How long the process at a site was frozen between these two.
+    /// How long the process at `site` was frozen between `from` and `to`.
     pub fn frozen_between(&self, site: Site, from: Duration, to: Duration) -> Duration {
         let there = self.frozen.iter().filter(|(frozen, ..)| *frozen == site);
         there.map(|(_, began, ended)| to.min(*ended).saturating_sub(from.max(*began))).sum()
     }
 
-    /// Whether who is certified up to `horizon`, and holds nothing of a key, may have held this
-    /// version or a later one: it was removed, and that is forgotten.
-    pub fn is_forgotten(&self, key: &Key, version: Version, horizon: Timestamp) -> bool {
+    /// Whether `key` was deleted at or after `version`, by a tombstone that a node may have collected at the GC
+    /// watermark `gc_watermark`.
+    pub fn is_forgotten(&self, key: &Key, version: Version, gc_watermark: Timestamp) -> bool {
         let later = self.seen.range((key.clone(), version)..);
         let mut of_key = later.take_while(|((other, _), _)| other == key);
         of_key.any(|((_, later), seen)| {
-            seen.content == Content::Tombstone && later.timestamp <= horizon
+            seen.content == Content::Tombstone && later.timestamp <= gc_watermark
         })
     }
 
-    /// Whether a node had removed a key, and forgotten that, before its cluster joined another one.
+    /// Whether a node had collected a tombstone of `key`, at or after `version`, before its cluster joined another.
     pub fn was_forgotten_apart(&self, key: &Key, version: Version) -> bool {
         let mut before = self.finals.iter().map(|state| state.forgotten_before.get(key));
         self.apart && before.any(|forgotten| forgotten >= Some(&version))
     }
 
-    /// Whether a write was given up with the members that had it, since they were away for longer than
-    /// the longest absence: it, or what they had of the key after it, is in quarantine (a removal is
-    /// nowhere). One that a majority acknowledged cannot be, unless that was the majority of a cluster
-    /// that joined another one.
-    pub fn is_given_up(&self, op: &Op, version: Version) -> bool {
+    /// Whether a write was dropped because the nodes that had it were away too long and needed a full resync. The
+    /// write, or their later value of the key, is then in quarantine. Deletes are not quarantined. A majority write
+    /// cannot be dropped this way, unless that majority belonged to a cluster that later joined another.
+    pub fn is_lost_in_resync(&self, op: &Op, version: Version) -> bool {
         let required = op.success().map_or(0, |answer| answer.required as usize);
         let sites = |version| self.seen.get(&(op.key.clone(), version)).map(|seen| &seen.sites);
         let had_both = |later| match (sites(version), sites(later)) {
@@ -296,13 +293,12 @@ impl Evidence {
         taken_out && (self.apart || 2 * required <= self.replicas_between(op.invoked, op.returned))
     }
 
-    /// Whether all nodes had ended before the first of these, and were members or not as before until the
-    /// second.
+    /// Whether all nodes were down at some time before `from`, and the membership did not change until `to`.
     pub fn is_after_a_restart(&self, from: Duration, to: Duration) -> bool {
         self.restarts.iter().any(|(began, ended)| from >= *began && to <= *ended)
     }
 
-    /// How many sites had copies that counted at some time between these two.
+    /// The number of sites that counted for quorums at some time between `from` and `to`.
     pub fn replicas_between(&self, from: Duration, to: Duration) -> usize {
         let mut all: BTreeSet<Site> = BTreeSet::new();
         for (i, (at, sites)) in self.replicas.iter().enumerate() {

@@ -15,7 +15,7 @@ use super::world::{TAIL, World};
 
 const HANGS: Duration = Duration::from_secs(6);
 
-/// The home node comes first.
+/// Starts three nodes. The first in the returned list is the primary.
 async fn three() -> (Arc<Cluster>, Vec<Arc<Running>>) {
     let cluster = Cluster::for_redis(&World::new(1, TAIL), QuorumSpec::ONE, Memory::Ample);
     for _ in 0..3 {
@@ -24,12 +24,12 @@ async fn three() -> (Arc<Cluster>, Vec<Arc<Running>>) {
     }
     sleep(Duration::from_secs(2)).await;
     let nodes = cluster.running();
-    assert!(nodes[0].is_home());
+    assert!(nodes[0].is_primary());
     (cluster, nodes)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_of_a_member_whose_disk_hangs_gets_all_answers_and_messages() {
+async fn client_of_node_with_hung_disk_gets_all_replies_and_messages() {
     let (cluster, nodes) = three().await;
     let [mut client, mut subscriber] = [(); 2].map(|()| Connection::open(&cluster, &nodes[1]));
     subscriber.call(&[&["SUBSCRIBE", "news"]]).await.unwrap();
@@ -42,18 +42,18 @@ async fn a_client_of_a_member_whose_disk_hangs_gets_all_answers_and_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_short_timeout_of_a_client_causes_no_failover() {
+async fn short_client_timeout_causes_no_failover() {
     let (cluster, nodes) = three().await;
     cluster.hang_disk(nodes[0].site, Duration::from_millis(100));
     let options =
         RequestOptions { timeout: Some(Duration::from_millis(1)), ..RequestOptions::default() };
     nodes[0].client.increment(Key::new("n").unwrap(), 1, options).await.unwrap_err();
     sleep(Duration::from_secs(2)).await;
-    assert!(nodes[0].is_home());
+    assert!(nodes[0].is_primary());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_the_log_of_a_former_home_node_has_held_up_does_not_follow_later_ones() {
+async fn message_stalled_on_old_primary_is_not_delivered_after_newer_ones() {
     let (cluster, nodes) = three().await;
     let [mut old, mut new, mut subscriber] =
         [0, 1, 2].map(|i| Connection::open(&cluster, &nodes[i]));

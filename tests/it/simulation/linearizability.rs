@@ -9,14 +9,14 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-/// Most operations of one key at a time; the set of those that took effect is a bitmap.
+/// The maximum number of operations on one key. The set of applied operations is a 128-bit bitmap.
 pub const WINDOW: usize = 128;
 
 /// An operation on a register.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
     pub invoked: Duration,
-    /// `None` if nobody knows whether it took effect, or when.
+    /// When the operation returned. `None` if it is unknown whether or when it took effect.
     pub returned: Option<Duration>,
     pub action: Action,
 }
@@ -28,7 +28,7 @@ pub enum Action {
     Read(u64),
 }
 
-/// Whether there is an order in which all of these make sense.
+/// Whether the operations have a valid sequential order that respects real time.
 ///
 /// # Panics
 /// If there are more than 128 operations.
@@ -49,7 +49,7 @@ pub fn is_linearizable(steps: &[Step]) -> bool {
     false
 }
 
-/// What may take effect next, and the states that lead there.
+/// The successor states: for each operation that may take effect next, the new applied set and register value.
 fn next(steps: &[Step], done: u128, state: u64) -> impl Iterator<Item = (u128, u64)> {
     let is_open = move |i: usize| done >> i & 1 == 0;
     // Whatever is invoked after another one returned comes after it.
@@ -72,21 +72,21 @@ mod tests {
     }
 
     #[test]
-    fn a_read_sees_the_write_before_it() {
+    fn read_must_see_earlier_write() {
         let write = step(0, 1, Action::Write(7));
         assert!(is_linearizable(&[write.clone(), step(2, 3, Action::Read(7))]));
         assert!(!is_linearizable(&[write, step(2, 3, Action::Read(0))]));
     }
 
     #[test]
-    fn a_read_beside_a_write_may_see_it_or_not() {
+    fn concurrent_read_may_or_may_not_see_write() {
         let write = step(0, 9, Action::Write(7));
         assert!(is_linearizable(&[write.clone(), step(2, 3, Action::Read(7))]));
         assert!(is_linearizable(&[write, step(2, 3, Action::Read(0))]));
     }
 
     #[test]
-    fn a_write_that_was_seen_is_not_unseen_by_a_later_read() {
+    fn later_read_cannot_miss_write_already_seen() {
         let write = step(0, 9, Action::Write(7));
         let (new, old) = (step(2, 3, Action::Read(7)), step(4, 5, Action::Read(0)));
         assert!(!is_linearizable(&[write.clone(), new.clone(), old]));
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_of_unknown_outcome_may_take_effect_at_any_time_or_never() {
+    fn write_with_unknown_outcome_may_apply_any_time_or_never() {
         let unknown = Step { returned: None, ..step(0, 0, Action::Write(7)) };
         let sees = |values: &[u64]| {
             let reads =
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_at_the_same_time_are_seen_in_one_order_by_all() {
+    fn concurrent_writes_are_seen_in_one_order() {
         let writes = [step(0, 9, Action::Write(1)), step(0, 9, Action::Write(2))];
         let seen = |first, second| {
             let reads = [step(10, 11, Action::Read(first)), step(12, 13, Action::Read(second))];
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn many_operations_one_after_the_other_take_no_time() {
+    fn long_sequential_history_is_checked_quickly() {
         let pairs = (0..60).flat_map(|i| {
             [step(4 * i, 4 * i + 1, Action::Write(i)), step(4 * i + 2, 4 * i + 3, Action::Read(i))]
         });

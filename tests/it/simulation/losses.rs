@@ -1,10 +1,10 @@
-//! What the nodes of a simulation lose: their data, power, time, and each other for good. And what an
-//! operator does about it.
+//! Simulated losses: wiped disks, power cuts, frozen processes and nodes that are gone for good. Also the
+//! operator's response to them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use lally::domain::{Key, MemberState, NodeId, Version};
+use lally::domain::{Key, NodeId, NodeState, Version};
 
 use super::cluster::Cluster;
 use super::disk::Disk;
@@ -29,31 +29,31 @@ pub enum Loss {
 }
 
 impl Cluster {
-    /// A node has ended: perhaps the last one.
+    /// Called when a node stops. If it was the last one running, records the start of a full-cluster restart.
     pub(super) fn note_end(&self) {
-        let (now, nobody_runs) = (self.world.now(), self.running().is_empty());
+        let (now, all_are_down) = (self.world.now(), self.running().is_empty());
         let mut records = self.records();
         let is_noted = records.restarts.last().is_some_and(|(_, ended)| *ended == Duration::MAX);
-        if nobody_runs && !is_noted {
+        if all_are_down && !is_noted {
             records.restarts.push((now, Duration::MAX));
         }
     }
 
-    /// From now on others may be members than before.
-    pub(super) fn note_change_of_members(&self) {
+    /// Records a membership change, which ends the current full-cluster restart period.
+    pub(super) fn note_membership_change(&self) {
         let now = self.world.now();
         if let Some((_, ended)) = self.records().restarts.last_mut() {
             *ended = now.min(*ended);
         }
     }
 
-    /// Takes the data of a node away, unless another one has not recovered from that yet.
+    /// Crashes a node and wipes its data. Skipped while a node is still recovering, unless the run is `reckless`.
     pub fn wipe(&self, site: Site, loss: Loss) {
-        let nobody_recovers = self.places().values().all(|place| !place.recovering);
-        if !nobody_recovers && !self.reckless {
+        let none_recovers = self.places().values().all(|place| !place.recovering);
+        if !none_recovers && !self.reckless {
             return;
         }
-        self.note_change_of_members();
+        self.note_membership_change();
         self.records().loses_data = true;
         self.crash(site);
         self.record_destroyed(site);
@@ -75,8 +75,8 @@ impl Cluster {
 
     /// A power cut: as a crash, but what was not synced is lost although it was acknowledged.
     pub fn lose_power(&self, site: Site) {
-        let nobody_recovers = self.places().values().all(|place| !place.recovering);
-        if self.world.always_syncs || (!nobody_recovers && !self.reckless) {
+        let none_recovers = self.places().values().all(|place| !place.recovering);
+        if self.world.always_syncs || (!none_recovers && !self.reckless) {
             return self.crash(site);
         }
         self.records().loses_data = true;
@@ -116,17 +116,17 @@ impl Cluster {
         disks.filter_map(|disk| disk.newest.get(key).map(|entry| entry.version)).max()
     }
 
-    /// A node that dies, or leaves, and never comes back: only while others are left that have what
-    /// they need.
+    /// Removes a node for good, by a crash or a graceful leave. Skipped if fewer than two nodes would remain, or if
+    /// a node is still recovering.
     pub fn end(self: &Arc<Self>, site: Site, ending: Ending) {
         {
             let mut places = self.places();
             let left = places.values().filter(|place| !place.gone).count();
-            let nobody_recovers = places.values().all(|place| !place.recovering);
+            let none_recovers = places.values().all(|place| !place.recovering);
             let Some(place) = places.get_mut(&site).filter(|place| place.running.is_some()) else {
                 return;
             };
-            if left <= 2 || !nobody_recovers {
+            if left <= 2 || !none_recovers {
                 return;
             }
             (place.gone, place.recovering) = (true, true);
@@ -142,25 +142,25 @@ impl Cluster {
         }
     }
 
-    /// An operator has a node forget a member that is dead, or has left for good.
+    /// Acts as an operator who tells the cluster to forget the stopped node at `site`.
     pub async fn forget(&self, site: Site) {
         let id = self.places().get(&site).filter(|p| p.running.is_none()).and_then(|p| p.last_id);
         if let Some(id) = id {
-            self.forget_member(site, id).await;
+            self.forget_node(site, id).await;
         }
     }
 
-    async fn forget_member(&self, site: Site, id: NodeId) {
+    async fn forget_node(&self, site: Site, id: NodeId) {
         let Some(through) = self.world.one_of(&self.running()) else { return };
-        self.note_change_of_members();
+        self.note_membership_change();
         let forgotten = self.world.held(through.site, through.client.forget(id));
         let forgotten = tokio::time::timeout(FORGET_WITHIN, forgotten).await;
         let detail = Detail::Text(format!("{id} by {}: {forgotten:?}", through.site));
         self.world.note("forgets", through.site, site, detail);
     }
 
-    /// The operator goes on until nobody waits any more for those that do not come back; nor, at last, for
-    /// those that lost everything, which the others find out by themselves as a rule.
+    /// Acts as an operator who forgets every node that is gone for good and is still waited for. With
+    /// `with_replaced`, also forgets nodes that lost their disks, which their peers usually detect on their own.
     pub async fn forget_the_gone(&self, with_replaced: bool) {
         let gone: Vec<_> = {
             let places = self.places();
@@ -174,11 +174,11 @@ impl Cluster {
         for (site, id) in gone {
             let waited_for = self.running().iter().any(|running| {
                 let status = running.client.cluster();
-                let member = status.members.iter().find(|member| member.id() == id);
-                member.is_some_and(|member| member.state != MemberState::Left)
+                let node = status.nodes.iter().find(|node| node.id() == id);
+                node.is_some_and(|node| node.state != NodeState::Left)
             });
             if waited_for {
-                self.forget_member(site, id).await;
+                self.forget_node(site, id).await;
             }
         }
     }

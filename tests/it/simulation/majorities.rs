@@ -1,5 +1,5 @@
-//! HTTP clients that only ask majorities, and what they must not see. Unlike `checks.rs`, this looks only at their answers. So it
-//! need not know which nodes hold a key.
+//! HTTP clients that use only majority quorums, and the checks on their results. Unlike `checks.rs`, these look
+//! only at replies, so they need not know which nodes hold a key.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ const KEYS: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
-    /// 0 removes the key.
+    /// Writes this value. The value 0 deletes the key.
     Write(i64),
     Increment,
     Read,
@@ -57,7 +57,7 @@ impl Majorities {
         }
     }
 
-    /// Returns whether it has succeeded.
+    /// Sends one request, records it, and returns whether it succeeded.
     async fn call(&self, client: &Client<'_>, number: u64, action: Action) -> bool {
         let (node, world) = (client.pick_node().await, client.world());
         let (api, site, invoked) = (&node.client, node.site, world.now());
@@ -68,7 +68,7 @@ impl Majorities {
             Action::Increment => api.increment(key(number), 1, options),
             Action::Read => api.get(key(number), options),
         };
-        let result = match node.life.run_until_cancelled(world.held(site, answering)).await {
+        let result = match node.stopped.run_until_cancelled(world.held(site, answering)).await {
             Some(Ok(answer)) if answer.verdict == Verdict::Success => {
                 Ok(answer.value.map_or(0, |it| it.as_number().unwrap()))
             }
@@ -116,7 +116,7 @@ fn is_wrong(is_counter: bool, (action, call): &(Action, Event), calls: &[(Action
 }
 
 #[test]
-fn only_the_last_value_and_the_exact_count_are_right() {
+fn only_last_value_and_exact_count_are_accepted() {
     for (changes, right) in [
         ([Action::Write(1), Action::Write(2)], 2),
         ([Action::Write(1), Action::Write(0)], 0),

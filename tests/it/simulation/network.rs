@@ -1,7 +1,7 @@
-//! `Network`: the ways between the sites, and what is wrong with them at the moment.
+//! `Network`: the links between the sites, and their current faults.
 //!
-//! Nothing here knows what travels; that is `transport`'s. A message is delayed, held up by a site
-//! that stands still, or does not arrive. A cut is one-way; a partition is many of them.
+//! This module does not know what messages contain. That is the job of `transport`. A message is delayed, held
+//! up by a frozen site, or lost. A cut is one-way, and a network partition consists of many cuts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::world::{Site, World};
 
-/// All ways. A clone is the same network.
+/// The simulated network. Clones share the same state.
 #[derive(Clone)]
 pub struct Network {
     pub world: Arc<World>,
@@ -23,8 +23,8 @@ pub struct Network {
 #[derive(Default)]
 struct State {
     attached: BTreeMap<Site, Attached>,
-    lives: u64,
-    /// How many faults cut a way at the moment.
+    incarnations: u64,
+    /// For each link, the number of active faults that cut it.
     cuts: BTreeMap<(Site, Site), u32>,
     slow: BTreeMap<Site, Duration>,
     still_until: BTreeMap<Site, Instant>,
@@ -37,14 +37,14 @@ struct State {
 pub struct Attached {
     pub id: NodeId,
     pub replica: Arc<dyn ReplicaApi>,
-    /// Tells the lives of one site apart.
-    pub life: u64,
+    /// A number that distinguishes successive runs of nodes at one site.
+    pub incarnation: u64,
 }
 
-/// What goes wrong on every way, in a thousand messages.
+/// The rates of random faults on every link, per thousand messages.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Noise {
-    /// Requests that do not arrive, which the caller is told.
+    /// Requests that are lost. The caller gets an error.
     pub lost_requests: u64,
     /// Replies that do not arrive.
     pub lost_replies: u64,
@@ -82,12 +82,12 @@ impl Network {
     /// A node listens at a site from now on.
     pub fn attach(&self, site: Site, id: NodeId, replica: Arc<dyn ReplicaApi>) {
         let mut state = self.state();
-        state.lives += 1;
-        let life = state.lives;
-        state.attached.insert(site, Attached { id, replica, life });
+        state.incarnations += 1;
+        let incarnation = state.incarnations;
+        state.attached.insert(site, Attached { id, replica, incarnation });
     }
 
-    /// Nobody listens at a site any more.
+    /// Stops delivering messages to the node at `site`.
     pub fn detach(&self, site: Site) {
         self.state().attached.remove(&site);
     }
@@ -130,7 +130,7 @@ impl Network {
         self.state().noise
     }
 
-    /// Nothing is wrong any more.
+    /// Ends all network faults.
     pub fn heal(&self) {
         let mut state = self.state();
         state.cuts.clear();
@@ -143,7 +143,7 @@ impl Network {
         self.state().cuts.get(&(from, to)).is_some_and(|count| *count > 0)
     }
 
-    /// A message goes from one site to another.
+    /// Waits for the transit time of one message, and returns whether it arrived.
     pub async fn travel(&self, from: Site, to: Site) -> Leg {
         self.wait_for(from).await;
         let delay = self.delay(from, to);
@@ -168,7 +168,7 @@ impl Network {
         usual + extra + slow
     }
 
-    /// Waits for a site that stands still.
+    /// Waits while messages to and from `site` are held up.
     pub async fn wait_for(&self, site: Site) {
         let until = self.state().still_until.get(&site).copied();
         if let Some(until) = until.filter(|until| *until > Instant::now()) {

@@ -22,31 +22,31 @@ use super::world::{Detail, Site, World};
 const FAULTY: Duration = Duration::from_secs(14);
 const SETTLED_WITHIN: Duration = Duration::from_secs(60);
 
-/// With short memory, a member is away after the first faults. Then there are more faults until this time.
+/// With short memory, a node is away after the first faults. Then there are more faults until this time.
 const FAULTY_WITH_ABSENCE: Duration = Duration::from_secs(55);
 
-/// A node looks for members that are down every 5 s, and waits 1 s for them.
+/// A node looks for nodes that are down every 5 s, and waits 1 s for them.
 const FOUND_WITHIN: Duration = Duration::from_secs(6);
 
 /// What a run counts, so that a campaign shows what it has covered.
 const COUNTED: [&str; 7] = [
     "requests that were answered",
-    "writes of floors",
-    "flush marks",
+    "writes of range tombstones",
+    "database tombstones",
     "evicted keys",
     "writes that waited for memory, at nodes that ran until the end",
-    "members that were given up",
+    "nodes that needed a full resync",
     "entries of a stream that were delivered",
 ];
 
-/// What goes wrong in a run.
+/// The kinds of faults that a run injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Weather {
     RestartsAndJoins,
     /// One link at a time, in one direction or in both.
     CutLinks,
     HungDisks,
-    /// All of these, and pauses, crashes, network partitions, lost messages and clocks that differ.
+    /// All other kinds, plus pauses, crashes, network partitions, lost messages and clock skew.
     Storm,
 }
 
@@ -62,13 +62,13 @@ impl Weather {
 
     async fn blow(self, cluster: &Arc<Cluster>, history: &History) {
         let world = &cluster.world;
-        let home = cluster.running().into_iter().find(|node| node.is_home());
+        let primary = cluster.running().into_iter().find(|node| node.is_primary());
         let any = world.one_of(&cluster.sites()).unwrap();
-        let site = home.filter(|_| world.chance(700)).map_or(any, |home| home.site);
+        let site = primary.filter(|_| world.chance(700)).map_or(any, |primary| primary.site);
         self.hit(site, cluster, history).await;
     }
 
-    /// One fault at this site, from its beginning to its end.
+    /// Injects one fault at `site`, and waits until it is over.
     pub async fn hit(self, site: Site, cluster: &Arc<Cluster>, history: &History) {
         let (world, network, sites) = (&cluster.world, &cluster.network, cluster.sites());
         let others: Vec<Site> = sites.iter().copied().filter(|other| *other != site).collect();
@@ -131,7 +131,7 @@ impl Weather {
             }
             _ => cluster.skew(site, i64::try_from(world.pick(0..400_000_000)).unwrap()),
         }
-        // As the documentation asks: members change one at a time, while the others are in sync.
+        // As the documentation asks: nodes change one at a time, while the others are in sync.
         if self != Self::Storm || fault == 1 || world.chance(500) {
             while cluster.running().iter().any(|node| node.client.readiness().is_err()) {
                 sleep(Duration::from_millis(20)).await;
@@ -140,10 +140,10 @@ impl Weather {
         }
     }
 
-    /// Keeps a member away for a long time. Returns whether the others have dropped tombstones without it.
+    /// Keeps a node away for a long time. Returns whether the others have dropped tombstones without it.
     async fn keep_away(self, cluster: &Arc<Cluster>, history: &History) -> bool {
         let (world, is_storm) = (&cluster.world, self == Self::Storm);
-        let nodes = cluster.running().into_iter().filter(|node| is_storm || !node.is_home());
+        let nodes = cluster.running().into_iter().filter(|node| is_storm || !node.is_primary());
         let site = world.one_of(&nodes.map(|node| node.site).collect::<Vec<_>>()).unwrap();
         let others: Vec<_> = cluster.sites().into_iter().filter(|it| *it != site).collect();
         let ways: Vec<_> = others.iter().flat_map(|it| [(site, *it), (*it, site)]).collect();
@@ -159,25 +159,26 @@ impl Weather {
             cluster.crash(site);
             sleep(lasts).await;
         }
-        let given_up = others.iter().any(|it| cluster.places()[it].disk.kept().horizon > began);
+        let had_resync =
+            others.iter().any(|it| cluster.places()[it].disk.kept().gc_watermark > began);
         cluster.start(site).await;
         while !is_storm && cluster.running().iter().any(|it| it.client.readiness().is_err()) {
             sleep(Duration::from_millis(20)).await;
         }
         sleep(world.millis(if is_storm { 0..2_000 } else { 3_000..4_000 })).await;
-        given_up
+        had_resync
     }
 }
 
-/// Flushes all databases while a member is down, and writes a key. Only that one may be left.
+/// Flushes all databases while a node is down, and writes a key. Only that one may be left.
 async fn flush_all(cluster: &Arc<Cluster>) -> Result<(), String> {
     let nodes = cluster.running();
-    let down = nodes.iter().find(|node| !node.is_home()).unwrap().site;
+    let down = nodes.iter().find(|node| !node.is_primary()).unwrap().site;
     let up = nodes.iter().rfind(|node| node.site != down).unwrap();
     cluster.crash(down);
     let mut connection = Connection::open(cluster, up);
     for command in [&["FLUSHALL"][..], &["SET", "later", "1"]] {
-        // A suspicion from the time of the faults may make another member count as down for a moment.
+        // A suspicion from the time of the faults may make another node count as down for a moment.
         if connection.call(&[command]).await.is_err() {
             sleep(Duration::from_secs(10)).await;
             connection.call(&[command]).await?;
@@ -221,13 +222,13 @@ async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
         while Instant::now() < began + FAULTY {
             weather.blow(&cluster, &history).await;
         }
-        let given_up = memory == Memory::Short && weather.keep_away(&cluster, &history).await;
+        let had_resync = memory == Memory::Short && weather.keep_away(&cluster, &history).await;
         while Instant::now() < end {
             weather.blow(&cluster, &history).await;
         }
-        given_up
+        had_resync
     };
-    let (.., given_up) = join4(clients, churning, consuming, faults).await;
+    let (.., had_resync) = join4(clients, churning, consuming, faults).await;
     cluster.heal().await;
     sleep(Duration::from_secs(3)).await;
     settle(&cluster, SETTLED_WITHIN).await.map_err(failed)?;
@@ -235,12 +236,12 @@ async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
     let settled = world.now();
     churn.look_at_the_end(&mut Client::new(&cluster, &history, 0)).await;
     let mut wrong = Client::new(&cluster, &history, 9).look_at_the_end().await;
-    let homes = cluster.running().iter().filter(|node| node.is_home()).count();
-    wrong.extend((homes != 1).then(|| format!("home nodes: {homes} in the end")));
+    let primaries = cluster.running().iter().filter(|node| node.is_primary()).count();
+    wrong.extend((primaries != 1).then(|| format!("primaries: {primaries} in the end")));
     wrong.extend(history.check(weather.promises(quorum)));
     let quarantined = cluster.world.all_quarantined().into_iter().map(|(key, _)| key).collect();
-    wrong.extend(churn.check(weather.promises(quorum), settled, given_up, &quarantined));
-    let has_rejoined = given_up || quarantined.iter().any(|key| key.as_bytes() == b"events");
+    wrong.extend(churn.check(weather.promises(quorum), settled, had_resync, &quarantined));
+    let has_rejoined = had_resync || quarantined.iter().any(|key| key.as_bytes() == b"events");
     let mut client = Client::new(&cluster, &history, 0);
     let delivered = deliveries.check(&mut client, weather.promises(quorum), has_rejoined).await;
     wrong.extend(delivered.clone().err());
@@ -256,11 +257,12 @@ async fn simulate(world: &Arc<World>, seed: u64) -> Outcome {
     let is_mark = |key: &[u8]| matches!(InternalKey::of(key), Some(InternalKey::Flush(_)));
     Ok(vec![
         history.answered() as u64,
-        logged.values().filter(|it| matches!(it.content, Content::Floor(_))).count() as u64,
+        logged.values().filter(|it| matches!(it.content, Content::RangeTombstone(_))).count()
+            as u64,
         logged.keys().filter(|(key, _)| is_mark(key.as_bytes())).count() as u64,
         stats[0].evicted,
         stats.iter().map(|it| it.delayed_writes).sum(),
-        given_up.into(),
+        had_resync.into(),
         delivered.unwrap(),
     ])
 }
@@ -275,7 +277,7 @@ const CAMPAIGN: Campaign = Campaign {
 
 /// Seeds 7 and 17 are storms with majority quorums: one with eviction, and one with short memory.
 #[test]
-fn the_same_seed_is_the_same_history_of_redis_clients() {
+fn same_seed_replays_same_redis_history() {
     for seed in number("LALLY_SIM_SEED").map_or(vec![7, 17], |seed| vec![seed]) {
         CAMPAIGN.replay(seed);
     }
@@ -283,7 +285,7 @@ fn the_same_seed_is_the_same_history_of_redis_clients() {
 
 /// Ten seeds in a row have each weather with both quorums, and thirty have each of these with each kind of memory.
 #[test]
-fn redis_clients_see_one_server() {
+fn redis_clients_see_cluster_as_one_server() {
     CAMPAIGN.run_many(10);
 }
 

@@ -1,7 +1,7 @@
 //! Clusters with `copies: 3`, whose partitions move while clients work and faults occur.
 //!
 //! A long run has two rounds of moves and faults. Between them, tombstones are dropped. So the second round moves data that is older
-//! than the horizon. The Redis clients and most faults are those of `one_server.rs`.
+//! than the GC watermark. The Redis clients and most faults are those of `one_server.rs`.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,7 @@ const ROUND: Duration = Duration::from_secs(12);
 
 const SETTLED_WITHIN: Duration = Duration::from_secs(120);
 
-/// For each of these, there are Redis clients with keys of their own. They are in different quarters of the slots.
+/// Hash tags in different quarters of the slots. Each has its own Redis clients and keys.
 const TAGS: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
 
 const CAMPAIGN: Campaign = Campaign {
@@ -57,7 +57,7 @@ const CAMPAIGN: Campaign = Campaign {
     simulate: |world, seed| Box::pin(simulate(world, seed)),
 };
 
-/// What happens once in a run, beside the weather.
+/// A fault that happens once per run, in addition to those of `Weather`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mishap {
     /// A node loses its disk or its log, or dies for good. Three copies do not survive two such losses at a time.
@@ -71,9 +71,9 @@ struct Run {
     weather: Weather,
     quorum: QuorumSpec,
     mishap: Option<Mishap>,
-    /// Otherwise it has one round, and waits for no horizon.
+    /// Whether the run has two rounds. A short run has one, and does not wait for a GC watermark.
     is_long: bool,
-    /// Of the clients that use all shards.
+    /// The history of the clients that use all shards.
     history: History,
     tagged: [(&'static str, History); TAGS.len()],
     churn: Churn,
@@ -115,14 +115,14 @@ impl Run {
         }
     }
 
-    /// Leads the cluster through its life, and returns what was wrong. An error is something that did not happen in time.
+    /// Runs the whole scenario and returns the violations. Fails if something does not happen in time.
     async fn lead(&self) -> Result<Vec<String>, String> {
         let (cluster, world) = (&self.cluster, &self.cluster.world);
         for _ in 0..world.one_of(&[5, 5, 5, 6, 6, 7, 8, 9]).unwrap() {
             cluster.start(cluster.add_site()).await;
             wait(async || self.unready()).await?;
         }
-        wait(async || cluster.unsettled_members()).await?;
+        wait(async || cluster.unsettled_nodes()).await?;
         let deliveries = Deliveries::create(&mut self.client()).await?;
         let is_over = Cell::new(false);
         let http = join_all((0..2).map(|_| self.majorities.run(self.client(), &is_over)));
@@ -190,7 +190,7 @@ impl Run {
             let present = cluster.sites().into_iter().filter(|it| !cluster.is_gone(*it)).count();
             if !layout.is_partitioned() {
                 if Instant::now() > end + ROUND {
-                    // A member has died for good, and the error says to forget it.
+                    // A node has died for good, and the error says to forget it.
                     cluster.forget_the_gone(true).await;
                 }
                 self.change(LayoutChange::Copies(COPIES)).await;
@@ -213,7 +213,7 @@ impl Run {
         let (node, world) = (self.any_node(), &self.cluster.world);
         let api = node.client.layout_api();
         let changing = world.held(node.site, api.change(change, false));
-        let result = node.life.run_until_cancelled(changing).await.map(|it| it.map(drop));
+        let result = node.stopped.run_until_cancelled(changing).await.map(|it| it.map(drop));
         world.note(
             "operator",
             node.site,
@@ -299,7 +299,7 @@ impl Run {
             self.stop_removed();
             cluster.forget_the_gone(true).await;
             let has_dropped =
-                cluster.running().iter().any(|it| it.client.cluster().horizon > Some(began));
+                cluster.running().iter().any(|it| it.client.cluster().gc_watermark > Some(began));
             (!has_dropped).then(|| "tombstones are kept between the rounds".to_owned())
         });
         if let Some(node) = away {
@@ -313,17 +313,16 @@ impl Run {
         Ok(())
     }
 
-    /// Why the cluster is not what it has to become, with its horizon past this time.
-    async fn unsettled(&self, horizon: Option<Timestamp>) -> Option<String> {
+    /// Why the cluster has not settled yet, or `None` if it has. All GC watermarks must have reached `gc_watermark`.
+    async fn unsettled(&self, gc_watermark: Option<Timestamp>) -> Option<String> {
         self.stop_removed();
         self.cluster.forget_the_gone(true).await;
-        if let Some(why) =
-            self.unsettled_layout().await.or_else(|| self.cluster.unsettled_members())
+        if let Some(why) = self.unsettled_layout().await.or_else(|| self.cluster.unsettled_nodes())
         {
             return Some(why);
         }
         let nodes = self.cluster.running();
-        let behind = nodes.iter().find(|it| it.client.cluster().horizon < horizon);
+        let behind = nodes.iter().find(|it| it.client.cluster().gc_watermark < gc_watermark);
         behind
             .map(|it| format!("site {} keeps its tombstones", it.site))
             .or_else(|| self.misplaced())
@@ -338,16 +337,16 @@ impl Run {
             && layout.moves().is_empty()
             && used
                 .all(|it| it.owners.len() == COPIES && it.owners.iter().copied().all(is_running))
-            && status.nodes.iter().flat_map(|it| &it.report).all(|it| it.strays == 0)
+            && status.nodes.iter().flat_map(|it| &it.report).all(|it| it.unowned == 0)
             && nodes
                 .iter()
                 .all(|it| *it.client.layout() == *layout && !layout.held_by(it.id).is_empty());
         (!is_settled).then(|| {
-            let strays =
-                status.nodes.iter().map(|it| (it.id, it.report.as_ref().map(|it| it.strays)));
-            let (strays, left) = (strays.collect::<Vec<_>>(), status.to_move);
+            let unowned =
+                status.nodes.iter().map(|it| (it.id, it.report.as_ref().map(|it| it.unowned)));
+            let (unowned, left) = (unowned.collect::<Vec<_>>(), status.to_move);
             format!(
-                "{left} to move, waits for {:?} {:?}, strays {strays:?}",
+                "{left} to move, waits for {:?} {:?}, unowned entries {unowned:?}",
                 status.waits_for, status.moves
             )
         })
@@ -403,7 +402,7 @@ impl Run {
         self.cluster.world.one_of(&nodes).unwrap()
     }
 
-    /// The latest one that a node has.
+    /// The newest layout that any running node has.
     fn layout(&self) -> Arc<Layout> {
         let all = self.cluster.running().into_iter().map(|it| it.client.layout());
         all.max_by_key(|it| it.id.version).unwrap()
@@ -466,10 +465,10 @@ impl tracing_subscriber::fmt::time::FormatTime for SimTime {
     }
 }
 
-/// The fence refuses such data, so a comparison would not bring it back. Members that the other side lacks look like those of a
-/// node that was given up.
+/// The fence rejects data from before the GC watermark, so anti-entropy would not restore it. Hash fields that
+/// the other side is missing look like those of a node that needs a full resync.
 #[tokio::test(start_paused = true)]
-async fn data_from_before_the_horizon_moves_despite_removals_and_a_power_cut() {
+async fn data_older_than_gc_watermark_moves_despite_deletes_and_power_cut() {
     let world = (0..64).map(|seed| World::new(seed, TAIL)).find(|it| !it.always_syncs).unwrap();
     let run = Run::new(&world, 3);
     let cluster = &run.cluster;
@@ -505,7 +504,7 @@ async fn data_from_before_the_horizon_moves_despite_removals_and_a_power_cut() {
 
 /// Two of five nodes are a minority of the cluster, but a majority of a shard.
 #[tokio::test(start_paused = true)]
-async fn a_flush_is_acknowledged_only_if_it_reaches_every_shard() {
+async fn flush_is_acknowledged_only_if_it_reaches_every_shard() {
     let world = World::new(3, TAIL);
     let run = Run::new(&world, 3);
     let cluster = &run.cluster;
@@ -529,7 +528,7 @@ async fn a_flush_is_acknowledged_only_if_it_reaches_every_shard() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn keys_that_have_expired_do_not_expire_again_when_they_move() {
+async fn expired_keys_do_not_expire_again_after_move() {
     let world = World::new(3, TAIL);
     let run = Run::new(&world, 3);
     let cluster = &run.cluster;
@@ -569,7 +568,7 @@ fn one_seed_with_moves() {
 }
 
 #[test]
-#[ignore = "takes a minute; run by make test-long"]
-fn the_same_seed_is_the_same_history_of_moves() {
+#[ignore = "takes a minute; run by make verify PARTS=long"]
+fn same_seed_replays_same_history_with_moves() {
     CAMPAIGN.replay(number("LALLY_SIM_SEED").unwrap_or(4));
 }

@@ -1,18 +1,18 @@
-//! What Redis clients have seen, and what they must not have seen. The simulation and real networks share this.
+//! The history of Redis clients, and the checks on it. Shared by the simulation and the real-network tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// What must hold. Each includes those before it.
+/// The levels of guarantees that a run must keep. Each level includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Promises {
     /// The cluster works again after the faults.
     Recovery,
     /// Nothing that was acknowledged is missed, lost, or handed out twice.
     Acknowledged,
-    /// The same for what got an error, and messages keep their order.
+    /// Those guarantees also hold for requests that got an error, and messages keep their order.
     OneServer,
     /// No request fails at a node that stays up.
     NoErrors,
@@ -29,7 +29,7 @@ pub enum What {
     Pop,
     /// Looks for a job whose id was popped.
     Job(i64),
-    /// Which lock, and who wants it.
+    /// Tries to take a lock: the lock's number and the requester's id.
     Lock(u64, i64),
     Release(i64),
     Transfer,
@@ -70,12 +70,13 @@ impl History {
         self.events.lock().unwrap().push(event);
     }
 
-    /// A node is told to stop.
+    /// Records that the node at `site` was told to stop.
     pub fn note_stop(&self, site: u8, at: Duration) {
         self.stops.lock().unwrap().push((site, at));
     }
 
-    /// A node takes writes but reaches no majority. It cannot drop tombstones, so it may refuse writes when these fill its memory.
+    /// Records that a node accepts writes but cannot reach a majority. It cannot drop tombstones then, so it may
+    /// reject writes once they fill its memory.
     pub fn note_minority(&self, site: u8, during: Range<Duration>) {
         self.minorities.lock().unwrap().push((site, during));
     }
@@ -88,14 +89,14 @@ impl History {
     pub fn check(&self, promises: Promises) -> Vec<String> {
         let mut events = self.events.lock().unwrap().clone();
         let minorities = self.minorities.lock().unwrap();
-        let lacks_majority = |event: &Event| {
+        let has_no_majority = |event: &Event| {
             minorities
                 .iter()
                 .any(|(site, during)| *site == event.site && during.contains(&event.returned))
         };
         let is_forbidden = |event: &&Event| {
             let error = event.result.as_ref().err();
-            error.is_some_and(|it| (it.contains("OOM") && !lacks_majority(event)) || it == "HANGS")
+            error.is_some_and(|it| (it.contains("OOM") && !has_no_majority(event)) || it == "HANGS")
         };
         if let Some(event) = events.iter().find(is_forbidden) {
             return vec![format!("out of memory, or no reply: {event:?}")];
@@ -178,7 +179,7 @@ impl History {
 }
 
 #[test]
-fn each_kind_of_fault_is_found() {
+fn each_kind_of_violation_is_detected() {
     let (take, lock) = (What::Take("n"), What::Lock(0, 1));
     for (kind, results) in [
         ("stale read", vec![(take, 2), (What::Read("n"), 1)]),
@@ -202,7 +203,7 @@ fn each_kind_of_fault_is_found() {
 }
 
 #[test]
-fn only_a_node_without_a_majority_may_be_out_of_memory() {
+fn only_node_without_majority_may_run_out_of_memory() {
     let seconds = Duration::from_secs;
     for (site, second, faults) in [(1, 5, 0), (2, 5, 1), (1, 3, 1), (1, 6, 1)] {
         let (history, at) = (History::default(), seconds(second));

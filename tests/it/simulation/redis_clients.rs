@@ -24,7 +24,7 @@ type Reply = Result<Vec<String>, String>;
 pub struct Connection {
     node: Arc<Running>,
     stream: BufReader<DuplexStream>,
-    /// Replaces each `@` in a command.
+    /// The hash tag that replaces each `@` in a command.
     tag: &'static str,
 }
 
@@ -34,7 +34,7 @@ impl Connection {
         let (world, server) = (Arc::clone(&cluster.world), Arc::clone(node));
         spawn(async move {
             let serving = serve_stream(theirs, Arc::clone(&server.client), server.redis.clone());
-            server.life.run_until_cancelled(Box::pin(world.held(server.site, serving))).await;
+            server.stopped.run_until_cancelled(Box::pin(world.held(server.site, serving))).await;
         });
         Self { node: Arc::clone(node), stream: BufReader::new(ours), tag: "" }
     }
@@ -237,9 +237,9 @@ impl<'a> Client<'a> {
         let open = self.connections.remove(&site).filter(|it| Arc::ptr_eq(&it.node, &node));
         let mut connection = open.unwrap_or_else(|| self.connect(&node));
         // Writes stop while tombstones overflow the memory.
-        let patience =
+        let time_limit =
             Duration::from_secs(if self.cluster.memory == Memory::Ample { 10 } else { 90 });
-        let reply = timeout(patience, connection.call(commands)).await;
+        let reply = timeout(time_limit, connection.call(commands)).await;
         let reply = reply.unwrap_or_else(|_| Err("HANGS".to_owned()));
         let value = |text: &String| text.parse().unwrap_or_else(|_| i64::from(text == "OK"));
         let result = reply.clone().map(|texts| texts.iter().map(value).sum());

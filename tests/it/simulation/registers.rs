@@ -1,11 +1,10 @@
-//! Whether each key was one register to those who wrote with majorities and confirmed their reads:
-//! what `docs/consistency.md` promises, of whole histories.
+//! Checks that each key is linearizable for majority writes and confirmed reads (`docs/consistency.md`).
 //!
-//! Asked of writes and confirmed reads that were answered with `success`, by more than half of all
-//! replicas that counted anywhere meanwhile. Everything else that was stamped (by other quorums, in
-//! vain, without an answer, with an earlier stamp of a write that was stamped anew) is a write that may
-//! have taken effect at any time from its request on, or never. A state is the timestamp of the
-//! version that is shown; nothing is shown of a removal.
+//! The check covers writes and confirmed reads that got `success` from a majority of all replicas that counted at
+//! any time during the operation. Every other stamped version is a write that may take effect at any time after
+//! its request, or never. That includes other quorums, failed or unanswered writes, and the earlier stamp of a
+//! write that was stamped again. The register's state is the timestamp of the visible version. A deleted key
+//! shows no timestamp.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,19 +15,19 @@ use lally::ports::Consistency;
 use super::history::{Evidence, GOES_ON, Op, OpKind, text_of};
 use super::linearizability::{Action, Step, WINDOW, is_linearizable};
 
-/// What is shown of a key that is not there.
+/// The register state of a missing key.
 const NOTHING: u64 = 0;
 
-/// The keys whose histories are none of a register.
+/// Reports the keys whose histories are not linearizable.
 pub fn keys_are_registers(evidence: &Evidence) -> Vec<String> {
     let wrong = registers(evidence).into_iter().filter(|(_, steps)| !is_linearizable(steps));
     wrong.map(|(key, steps)| format!("{key:?} is no register: {steps:#?}")).collect()
 }
 
-/// What was asked of each key that can be judged.
+/// The register operations of each key that can be checked.
 pub fn registers(evidence: &Evidence) -> BTreeMap<&Key, Vec<Step>> {
-    // Several members may have lost what they acknowledged; those of another cluster knew nothing of
-    // it; and who is stopped against its advice takes it along until it is back.
+    // Skip runs in which acknowledged writes may be invisible: several nodes lost data, two clusters were founded
+    // separately, or a node was stopped unsafely.
     let judged = !evidence.reckless && !evidence.apart && evidence.stopped_unsafely.is_empty();
     let ops = evidence.ops.iter().filter(|_| judged);
     let keys: BTreeSet<&Key> = ops.map(|op| &op.key).collect();
@@ -60,9 +59,9 @@ fn steps(evidence: &Evidence, key: &Key) -> Vec<Step> {
     for ((_, version), seen) in stamped.take_while(|((other, _), _)| other == key) {
         let shown = match seen.content {
             Content::Live(_) => version.timestamp.as_nanos(),
-            Content::Tombstone | Content::Floor(_) => NOTHING,
+            Content::Tombstone | Content::RangeTombstone(_) => NOTHING,
         };
-        // What nobody saw need not have happened.
+        // What no client saw need not have happened.
         if certain.contains(version) || !read.contains(&shown) {
             continue;
         }
@@ -89,7 +88,7 @@ const fn shown_by(action: Action) -> Option<u64> {
     }
 }
 
-/// Whether more than half of all that counted anywhere meanwhile took part.
+/// Whether the quorum of `op` was a majority of all replicas that counted at any time during it.
 fn is_by_majority(evidence: &Evidence, op: &Op) -> bool {
     let required = op.success().map_or(0, |answer| answer.required as usize);
     2 * required > evidence.replicas_between(op.invoked, op.returned)

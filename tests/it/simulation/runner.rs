@@ -18,25 +18,25 @@ use super::world::World;
 /// How long faults go on.
 const FAULTY: Duration = Duration::from_secs(30);
 
-/// Within what time the cluster is settled once nothing is wrong any more: the longest wait of a
-/// former member for others, the time until versions of a clock that was ahead may enter, the time
-/// until a stream that hangs is given up, and a few regular comparisons.
+/// The time allowed for the cluster to settle after the faults. It covers a former node's longest wait for its
+/// peers, the wait until versions from a fast clock are accepted, the timeout of a hung stream, and a few rounds
+/// of anti-entropy.
 const SETTLED_WITHIN: Duration = Duration::from_secs(90);
 
-/// How long an operator waits until the others have noticed that a member lost everything.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long an operator waits until the others have noticed that a node lost everything.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the first nodes may take to become a cluster.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(30);
 
-/// How often the state of things is looked at.
+/// How often the cluster's state is sampled.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// A simulation that held all checks.
+/// The result of a simulation that passed all checks.
 #[derive(Debug)]
 pub struct Passed {
     pub seed: u64,
-    /// Equal for two runs in which the same happened.
+    /// The hash and count of all events. Equal for identical runs.
     pub fingerprint: (u64, u64),
     pub ops: usize,
     pub acknowledged: usize,
@@ -45,7 +45,7 @@ pub struct Passed {
     pub evidence: Evidence,
 }
 
-/// A simulation that did not.
+/// The result of a simulation that failed a check or did not settle.
 #[derive(Debug)]
 pub struct Failed {
     pub seed: u64,
@@ -54,7 +54,7 @@ pub struct Failed {
 }
 
 impl Failed {
-    /// All that is needed to look into it.
+    /// Formats the last events, the violations and the command that repeats the run.
     pub fn report(&self) -> String {
         let (seed, what) = (self.seed, self.what.join("\n"));
         format!(
@@ -64,7 +64,7 @@ impl Failed {
     }
 }
 
-/// Runs the simulation of this seed; a failure tells its last `tail` events.
+/// Runs the simulation for `seed`. A failure includes the last `tail` events.
 pub fn run(seed: u64, tail: usize) -> Result<Passed, Failed> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -128,7 +128,7 @@ async fn simulate(seed: u64, tail: usize) -> Result<Passed, Failed> {
     })
 }
 
-/// Leads a cluster through its life; how long it took to settle in the end.
+/// Founds the cluster, runs clients and faults, then heals it. Returns how long it took to settle.
 async fn lead(cluster: &Arc<Cluster>) -> Result<Duration, String> {
     let world = &cluster.world;
     let sites = 3 + u8::try_from(world.pick(0..3)).unwrap();
@@ -144,7 +144,7 @@ async fn lead(cluster: &Arc<Cluster>) -> Result<Duration, String> {
     }
     let mut schedule = faults::schedule(world, sites, FAULTY, cluster.goes_on_without());
     if apart {
-        // One that is told of both brings them together.
+        // A new node with seeds from both clusters merges them.
         cluster.set_apart(None);
         schedule.insert(0, (Duration::from_secs(10), Step::Join));
         schedule.sort_by_key(|(at, _)| *at);
@@ -155,7 +155,7 @@ async fn lead(cluster: &Arc<Cluster>) -> Result<Duration, String> {
     let faults = async {
         for (at, step) in schedule {
             tokio::time::sleep_until(began + at).await;
-            faults::carry_out(cluster, step).await;
+            faults::execute(cluster, step).await;
         }
     };
     let sessions = (0..2).map(|number| sessions::run(Arc::clone(cluster), number, end));
@@ -182,7 +182,7 @@ pub async fn settle(cluster: &Arc<Cluster>, within: Duration) -> Result<Duration
         if began.elapsed() > within {
             return Err(why);
         }
-        cluster.forget_the_gone(began.elapsed() > PATIENCE).await;
+        cluster.forget_the_gone(began.elapsed() > TIMEOUT).await;
         // A node that was leaving when the faults ended comes back.
         for site in cluster.sites() {
             if !cluster.is_up(site) {

@@ -51,20 +51,20 @@ pub struct Request {
     kind: Kind,
     invoked: Duration,
     returned: Duration,
-    /// `None` if it is not known what came of it.
+    /// The reply, or `None` if the outcome is unknown.
     answer: Option<Answer>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Kind {
-    /// A value that expires, or not.
+    /// Writes a value with an optional time to live.
     Write(String, Option<Duration>),
     Extend(Option<Duration>),
     Read,
     Remove,
 }
 
-/// A client, until `until`.
+/// Runs one client until `until`.
 pub async fn run(cluster: Arc<Cluster>, number: u8, until: Instant) {
     let mut random = StdRng::seed_from_u64(cluster.world.pick(0..u64::MAX));
     let mut writes = 0;
@@ -106,7 +106,7 @@ pub async fn run(cluster: Arc<Cluster>, number: u8, until: Instant) {
         let answering = world.held(site, answering);
         let answer = tokio::select! {
             biased;
-            () = through.life.cancelled() => None,
+            () = through.stopped.cancelled() => None,
             answer = answering => answer.ok(),
         };
         let returned = world.now();
@@ -129,7 +129,7 @@ pub fn kept_too_long(store: &Keyspace, now: Timestamp) -> Vec<Key> {
     .collect()
 }
 
-/// What clients saw that they must not see.
+/// Checks that keys are visible until they expire and not after, and that their memory is freed.
 pub fn sessions_are_right(evidence: &Evidence) -> Vec<String> {
     let mut found: Vec<String> = evidence
         .kept_too_long
@@ -142,7 +142,7 @@ pub fn sessions_are_right(evidence: &Evidence) -> Vec<String> {
     }
     let loses = evidence.loses_data || evidence.reckless || evidence.apart;
     let loses = loses || !evidence.stopped_unsafely.is_empty();
-    // A wrong clock may end lives early or late.
+    // A wrong clock may expire keys early or late.
     let is_judged = |read: &&&Request| {
         read.kind == Kind::Read
             && evidence.clocks_wrong_since.is_none_or(|since| read.returned < since)
@@ -164,7 +164,7 @@ pub fn sessions_are_right(evidence: &Evidence) -> Vec<String> {
     found
 }
 
-/// What is wrong with a read of a key that nobody changed meanwhile.
+/// What is wrong with a read of a key that did not change meanwhile.
 fn wrong_read(evidence: &Evidence, requests: &[&Request], read: &Request) -> Option<String> {
     let changes = requests.iter().filter(|request| request.kind != Kind::Read);
     let before = changes.filter(|change| change.invoked < read.returned);
@@ -179,13 +179,13 @@ fn wrong_read(evidence: &Evidence, requests: &[&Request], read: &Request) -> Opt
     }
     let (Some(done), Some(shown)) = (&last.answer, &read.answer) else { return None };
     let expires = done.expires.map(since_begin);
-    let lives = expires.is_none_or(|expires| read.returned + SKEW < expires);
+    let is_live = expires.is_none_or(|expires| read.returned + SKEW < expires);
     let is_over = expires.is_some_and(|expires| read.invoked > expires + SKEW);
     let is_wrong = match &last.kind {
-        Kind::Write(text, _) if lives => {
+        Kind::Write(text, _) if is_live => {
             shown.value.as_ref().and_then(Value::as_text) != Some(text)
         }
-        Kind::Extend(_) if done.timestamp.is_some() && lives => shown.value.is_none(),
+        Kind::Extend(_) if done.timestamp.is_some() && is_live => shown.value.is_none(),
         Kind::Write(..) | Kind::Extend(_) => is_over && shown.value.is_some(),
         Kind::Remove => shown.value.is_some(),
         Kind::Read => false,
@@ -199,7 +199,7 @@ fn is_certain(evidence: &Evidence, change: &Request) -> bool {
         && is_by_majority(evidence, change)
 }
 
-/// Whether more than half of all that counted anywhere meanwhile took part.
+/// Whether the quorum of `request` was a majority of all replicas that counted at any time during it.
 fn is_by_majority(evidence: &Evidence, request: &Request) -> bool {
     let required = request.answer.as_ref().map_or(0, |answer| answer.required as usize);
     2 * required > evidence.replicas_between(request.invoked, request.returned)

@@ -1,4 +1,4 @@
-//! `SimStream`: the entries of a peer, in small parts, each of which travels, or breaks the stream.
+//! `SimStream`: streams the entries of a peer over the simulated network in small parts. Any part may fail.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use lally::ports::{EntryChunk, EntryStream, PeerError};
 use super::network::{Leg, Network};
 use super::world::{Detail, Site};
 
-/// Entries in a part: few, so that streams of few keys have parts, too.
+/// The entries per part. It is small, so that even short streams have several parts.
 const PART: usize = 2;
 
 /// How long it takes until a connection that is cut is known to be broken.
@@ -20,8 +20,8 @@ pub struct SimStream<T> {
     network: Network,
     from: Site,
     to: Site,
-    /// The life of the node that sends.
-    life: Option<u64>,
+    /// Identifies the run of the sending node. The stream breaks if that node restarts.
+    incarnation: Option<u64>,
     entries: Box<dyn EntryStream<T>>,
     parts: VecDeque<EntryChunk<T>>,
     ended: bool,
@@ -29,9 +29,9 @@ pub struct SimStream<T> {
 
 impl<T: Clone + Send + 'static> SimStream<T> {
     pub fn new(network: &Network, from: Site, to: Site, entries: Box<dyn EntryStream<T>>) -> Self {
-        let life = network.attached(from).map(|node| node.life);
+        let incarnation = network.attached(from).map(|node| node.incarnation);
         let (network, parts) = (network.clone(), VecDeque::new());
-        Self { network, from, to, life, entries, parts, ended: false }
+        Self { network, from, to, incarnation, entries, parts, ended: false }
     }
 
     async fn part(&mut self) -> Option<Result<EntryChunk<T>, PeerError>> {
@@ -48,7 +48,7 @@ impl<T: Clone + Send + 'static> SimStream<T> {
             return world.chance(500).then_some(Err(PeerError::TimedOut));
         }
         let leg = self.network.travel(self.from, self.to).await;
-        if self.network.attached(self.from).map(|node| node.life) != self.life {
+        if self.network.attached(self.from).map(|node| node.incarnation) != self.incarnation {
             return Some(Err(PeerError::TimedOut));
         }
         if leg == Leg::Cut {
@@ -60,7 +60,7 @@ impl<T: Clone + Send + 'static> SimStream<T> {
     }
 }
 
-/// The same entries in smaller chunks.
+/// Splits `chunk` into chunks of at most `PART` entries.
 fn cut_up<T: Clone>(chunk: &EntryChunk<T>) -> VecDeque<EntryChunk<T>> {
     let mut parts: VecDeque<EntryChunk<T>> = chunk
         .entries

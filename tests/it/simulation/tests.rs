@@ -10,30 +10,30 @@ use super::runner::{self, Failed, Passed};
 use super::world::TAIL;
 use crate::results;
 
-/// Seeds of every run of the tests.
+/// The number of seeds that a plain `cargo test` runs.
 const SEEDS: u64 = 6;
 
-/// How often many seeds say how far they are.
+/// Progress is printed after each batch of this many seeds.
 const PROGRESS_EVERY: u64 = 100;
 
-/// A number in the environment.
+/// Reads a number from an environment variable. `None` if it is not set.
 pub fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is a number")))
 }
 
-/// What came of many seeds.
+/// The combined results of many seeds.
 #[derive(Default)]
 struct Tally {
     ops: u64,
     acknowledged: u64,
-    /// The longest until all was settled, and of which seed.
+    /// The longest time to settle, and its seed.
     slowest: (Duration, u64),
-    /// Seeds in which a removal was forgotten while things went wrong.
+    /// The number of seeds in which a tombstone was collected while faults were active.
     collected: u64,
     /// Seeds in which something came into quarantine.
     quarantined: u64,
-    /// Operations of which it was decided whether their keys were registers.
+    /// The number of operations that were checked for linearizability.
     steps: usize,
     failed: Vec<Failed>,
 }
@@ -57,7 +57,7 @@ impl Tally {
         }
     }
 
-    /// What happened, one thing a line.
+    /// Formats the totals, one per line.
     fn summary(&self, first: u64, seeds: u64) -> String {
         let mut text = String::new();
         let mut line = |what: &str, value: String| writeln!(text, "- {what}: {value}").unwrap();
@@ -101,8 +101,8 @@ fn run_all(first: u64, seeds: u64) -> Tally {
     tally.into_inner().unwrap()
 }
 
-/// As many as `LALLY_SIM_SEEDS` says, from `LALLY_SIM_FIRST` on; the result goes into the file that
-/// `LALLY_SIM_RESULT` names.
+/// Runs `LALLY_SIM_SEEDS` seeds, starting at `LALLY_SIM_FIRST`. Writes the result to the file named by
+/// `LALLY_SIM_RESULT`.
 #[test]
 fn many_seeds() {
     let first = number("LALLY_SIM_FIRST").unwrap_or(1);
@@ -122,7 +122,7 @@ fn many_seeds() {
     }
 }
 
-/// With `LALLY_SIM_SEED`: that one, told in full if it fails.
+/// Runs the seed in `LALLY_SIM_SEED`, and prints all events if it fails.
 #[test]
 fn one_seed() {
     let seed = number("LALLY_SIM_SEED").unwrap_or(0);
@@ -144,14 +144,14 @@ fn writes_under_two_different_wrong_clocks_are_kept() {
     runner::run(1_628, TAIL).unwrap_or_else(|failed| panic!("{}", failed.report()));
 }
 
-/// In this seed, a node whose clock is half an hour ahead follows a member whose clock is five seconds behind.
+/// In this seed, a node whose clock is half an hour ahead follows a peer whose clock is five seconds behind.
 #[test]
-fn writes_under_a_right_clock_do_not_move_back_by_a_later_error() {
+fn later_clock_error_does_not_shift_correct_timestamps() {
     runner::run(1_487, TAIL).unwrap_or_else(|failed| panic!("{}", failed.report()));
 }
 
 #[test]
-fn the_same_seed_is_the_same_world() {
+fn same_seed_replays_same_events() {
     for seed in 1..=2 {
         let (one, other) = (runner::run(seed, TAIL).unwrap(), runner::run(seed, TAIL).unwrap());
         assert_eq!(one.fingerprint, other.fingerprint, "seed {seed}");

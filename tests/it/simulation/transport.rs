@@ -1,7 +1,7 @@
-//! `SimTransport`: the `PeerTransport` of one life of a node, over the simulated network.
+//! `SimTransport`: the `PeerTransport` for one run of a node, over the simulated network.
 //!
-//! A request that was sent goes on whatever becomes of its caller. A reply that is lost leaves the
-//! caller waiting until its timeout; a request that is lost is told as unreachable, or not at all.
+//! A request that was sent is not affected by what happens to its caller. A lost reply leaves the caller waiting
+//! until its timeout. A lost request is either reported as unreachable or not reported at all.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use lally::domain::{
     RoleMessage, Summary,
 };
 use lally::ports::{
-    Announcement, ApplyError, Caller, Certification, EntryStream, HandshakeError, Lane, Message,
+    Announcement, ApplyError, Caller, Certification, Channel, EntryStream, HandshakeError, Message,
     Origin, Packet, Peer, PeerCall, PeerError, PeerStats, PeerTransport, Relay, ReplicaApi,
     WriteReply,
 };
@@ -26,26 +26,24 @@ use super::network::{Leg, Network};
 use super::streams::SimStream;
 use super::world::{Detail, Site, spawn};
 
-/// The longest that a node may wait for a reply: for a member that certifies itself.
+/// The longest timeout that a node may use. The slowest call is a GC watermark proposal.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 
-/// Calls to one site that a node may have under way at a time. The clients of this world can cause
-/// some three hundred, hints sixty-four.
+/// The limit on a node's calls in flight to one site. The simulated clients can cause about 300, and hints 64.
 const MAX_CALLS: usize = 500;
 
 /// A stream that does not begin within this time has timed out.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The network in the hands of one life of a node. When that is over nothing is sent any more, and
-/// whoever waits for a reply waits for ever.
+/// The transport for one run of a node. Once that run has ended, nothing is sent and calls hang forever.
 pub struct SimTransport {
     network: Network,
     from: Site,
-    life: CancellationToken,
-    /// Calls under way, by the site called.
+    incarnation: CancellationToken,
+    /// The calls in flight, by destination site.
     calls: Mutex<BTreeMap<Site, Arc<()>>>,
-    lanes: Mutex<BTreeMap<(Site, Lane), mpsc::Sender<Parcel>>>,
-    /// The nodes at whose address nobody has listened, when the last packet came.
+    channels: Mutex<BTreeMap<(Site, Channel), mpsc::Sender<Parcel>>>,
+    /// The peers that were not listening when their last packet arrived.
     refused: Arc<Mutex<BTreeMap<NodeId, Site>>>,
 }
 
@@ -53,9 +51,9 @@ pub struct SimTransport {
 type Parcel = (Packet, NodeId, Instant);
 
 /// How long a stream of packets outlasts a cut. Until then, its packets arrive late.
-const STREAM_PATIENCE: Duration = Duration::from_secs(2);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the peer is to do; a duplicate has it done twice.
+/// The work that a request does on the peer. A duplicated request runs it twice.
 type Work<T> =
     Arc<dyn Fn(Arc<dyn ReplicaApi>) -> BoxFuture<'static, Result<T, PeerError>> + Send + Sync>;
 
@@ -63,7 +61,7 @@ type Work<T> =
 struct Call<T> {
     what: &'static str,
     to: Site,
-    /// Who has to be there.
+    /// The id that the node at `to` must have, if any.
     expected: Option<NodeId>,
     work: Work<T>,
 }
@@ -75,12 +73,19 @@ impl<T> Clone for Call<T> {
 }
 
 impl SimTransport {
-    pub fn new(network: &Network, from: Site, life: &CancellationToken) -> Arc<Self> {
-        let (calls, lanes, refused) = Default::default();
-        Arc::new(Self { network: network.clone(), from, life: life.clone(), calls, lanes, refused })
+    pub fn new(network: &Network, from: Site, incarnation: &CancellationToken) -> Arc<Self> {
+        let (calls, channels, refused) = Default::default();
+        Arc::new(Self {
+            network: network.clone(),
+            from,
+            incarnation: incarnation.clone(),
+            calls,
+            channels,
+            refused,
+        })
     }
 
-    /// One more call is under way to a site, for as long as this is kept.
+    /// Counts one call in flight to `to`, until the returned guard is dropped.
     fn under_way(&self, to: Site) -> Arc<()> {
         let mut calls = self.calls.lock().unwrap();
         let call = Arc::clone(calls.entry(to).or_default());
@@ -96,7 +101,7 @@ impl SimTransport {
         detail: Detail,
         timeout: Duration,
     ) -> Result<T, PeerError> {
-        if self.life.is_cancelled() {
+        if self.incarnation.is_cancelled() {
             std::future::pending::<()>().await;
         }
         self.network.world.note(call.what, self.from, call.to, detail);
@@ -119,7 +124,7 @@ impl SimTransport {
         let answer =
             tokio::time::timeout(timeout, answer).await.unwrap_or(Err(PeerError::TimedOut));
         self.network.world.thawed(self.from).await;
-        if self.life.is_cancelled() {
+        if self.incarnation.is_cancelled() {
             std::future::pending::<()>().await;
         }
         if let (Some(peer), true) = (expected, answer.is_ok()) {
@@ -128,7 +133,7 @@ impl SimTransport {
         answer
     }
 
-    /// What a peer streams, once that begins.
+    /// Makes a call that opens a stream, and routes the stream over the simulated network.
     async fn stream<T: Clone + Send + 'static>(
         &self,
         call: Call<Box<dyn EntryStream<T>>>,
@@ -152,7 +157,7 @@ async fn carry<T: Send + 'static>(
     reply: oneshot::Sender<Result<T, PeerError>>,
 ) {
     let (world, noise, to) = (Arc::clone(&network.world), network.noise(), call.to);
-    let sent_to = network.attached(to).map(|node| node.life);
+    let sent_to = network.attached(to).map(|node| node.incarnation);
     let lost = world.chance(noise.lost_requests);
     if network.travel(from, to).await == Leg::Cut || lost {
         world.note("lost request", from, to, Detail::Text(call.what.into()));
@@ -171,8 +176,8 @@ async fn carry<T: Send + 'static>(
         reply.send(Err(refusal.into())).ok();
         return;
     }
-    if sent_to != Some(node.life) {
-        // It went down with the connection to the life before.
+    if sent_to != Some(node.incarnation) {
+        // The node has restarted, so the request was lost with the old connection.
         reply.send(Err(PeerError::TimedOut)).ok();
         return;
     }
@@ -180,7 +185,7 @@ async fn carry<T: Send + 'static>(
         spawn(repeat(network.clone(), from, call.clone()));
     }
     let served = world.held(to, (call.work)(Arc::clone(&node.replica))).await;
-    if network.attached(to).map(|now| now.life) != Some(node.life) {
+    if network.attached(to).map(|now| now.incarnation) != Some(node.incarnation) {
         reply.send(Err(PeerError::TimedOut)).ok();
         return;
     }
@@ -195,9 +200,9 @@ async fn carry<T: Send + 'static>(
     reply.send(served).ok();
 }
 
-/// Brings the packets of one lane to their site, in order.
+/// Brings the packets of one channel to their site, in order.
 async fn carry_packets(
-    (network, life): (Network, CancellationToken),
+    (network, incarnation): (Network, CancellationToken),
     (from, to): (Site, Site),
     refused: Arc<Mutex<BTreeMap<NodeId, Site>>>,
     mut parcels: mpsc::Receiver<Parcel>,
@@ -207,12 +212,12 @@ async fn carry_packets(
         let parcel = tokio::select! {
             biased;
             parcel = parcels.recv() => parcel,
-            () = life.cancelled() => None,
+            () = incarnation.cancelled() => None,
         };
         let Some((packet, expected, due)) = parcel else { break };
         tokio::time::sleep_until(due).await;
         network.wait_for(from).await;
-        while network.is_cut(from, to) && Instant::now() < due + STREAM_PATIENCE {
+        while network.is_cut(from, to) && Instant::now() < due + STREAM_TIMEOUT {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         network.wait_for(to).await;
@@ -231,9 +236,9 @@ async fn carry_packets(
             Message::Commit(commit) => {
                 world.note("commit", from, to, Detail::Text(format!("{}", commit.number)));
             }
-            _ => world.note_quietly(packet.lane as u64),
+            _ => world.note_quietly(packet.channel as u64),
         }
-        if packet.lane == Lane::Control && packet.relay == Relay::None {
+        if packet.channel == Channel::Control && packet.relay == Relay::None {
             control_stream = Some(packet.from);
         }
         node.replica.receive(packet);
@@ -245,7 +250,7 @@ async fn carry_packets(
     }
 }
 
-/// A request that arrives once more.
+/// Delivers a duplicate of a request after a random delay.
 async fn repeat<T: Send + 'static>(network: Network, from: Site, call: Call<T>) {
     tokio::time::sleep(network.world.millis(0..3_000)).await;
     let node = network
@@ -287,7 +292,7 @@ impl PeerTransport for SimTransport {
         let work: Work<KeyState> = Arc::new(move |replica| {
             let copy = replica.read(
                 &target,
-                Caller { tenure: call.tenure, ..Caller::default() },
+                Caller { epoch: call.epoch, ..Caller::default() },
                 call.trace,
             );
             let copy = copy.map_err(|refused| PeerError::Rejected(refused.to_string()));
@@ -298,13 +303,13 @@ impl PeerTransport for SimTransport {
 
     fn send(&self, peers: &[Peer], packet: &Packet) -> Vec<NodeId> {
         let mut full = Vec::new();
-        for peer in peers.iter().filter(|_| !self.life.is_cancelled()) {
+        for peer in peers.iter().filter(|_| !self.incarnation.is_cancelled()) {
             let to = Network::site(&peer.addr).expect("an address of this network");
             let open = || {
                 let ((sender, parcels), refused) =
                     (mpsc::channel(4_096), Arc::clone(&self.refused));
                 spawn(carry_packets(
-                    (self.network.clone(), self.life.clone()),
+                    (self.network.clone(), self.incarnation.clone()),
                     (self.from, to),
                     refused,
                     parcels,
@@ -314,10 +319,10 @@ impl PeerTransport for SimTransport {
             let parcel =
                 (packet.clone(), peer.id, Instant::now() + self.network.delay(self.from, to));
             if self
-                .lanes
+                .channels
                 .lock()
                 .unwrap()
-                .entry((to, packet.lane))
+                .entry((to, packet.channel))
                 .or_insert_with(open)
                 .try_send(parcel)
                 .is_err()
@@ -354,7 +359,7 @@ impl PeerTransport for SimTransport {
 
     fn gossip(&self, addr: &str, packet: Vec<u8>) {
         let Some(to) = Network::site(addr) else { return };
-        if self.life.is_cancelled() {
+        if self.incarnation.is_cancelled() {
             return;
         }
         let (network, from) = (self.network.clone(), self.from);
@@ -470,7 +475,7 @@ impl PeerTransport for SimTransport {
         certification: Certification,
         timeout: Duration,
     ) -> Result<(), PeerError> {
-        let detail = Detail::Text(format!("{}", certification.horizon.as_nanos()));
+        let detail = Detail::Text(format!("{}", certification.gc_watermark.as_nanos()));
         let work: Work<()> = Arc::new(move |replica| {
             Box::pin(async move {
                 let certified = replica.fence(certification).await;

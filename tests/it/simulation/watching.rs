@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lally::app::Keyspace;
-use lally::domain::{BucketSet, Digest, Entry, Key, MemberState, NodeId, Phase};
+use lally::domain::{BucketSet, Digest, Entry, Key, NodeId, NodeState, Phase};
 use lally::ports::ClusterStatus;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -29,7 +29,7 @@ impl Cluster {
         for running in self.running() {
             collected |= running.client.stats().tombstones_dropped > 0;
             let status = running.client.cluster();
-            if status.node.member.phase == Phase::Joined {
+            if status.node.node.phase == Phase::Joined {
                 self.note_newcomer(&running);
                 counting.insert(running.site);
                 if running.client.readiness().is_ok()
@@ -38,10 +38,10 @@ impl Cluster {
                     place.recovering = false;
                 }
             }
-            let others = status.members.iter().filter(|m| m.member.phase == Phase::Joined);
-            counting.extend(others.filter_map(|m| Network::site(&m.member.grpc_addr)));
+            let others = status.nodes.iter().filter(|m| m.node.phase == Phase::Joined);
+            counting.extend(others.filter_map(|m| Network::site(&m.node.grpc_addr)));
             let too_many = |hints: &u64| hints * HINT_BYTES > self.max_hint_bytes as u64;
-            let hints = status.members.iter().map(|member| member.hints).find(too_many);
+            let hints = status.nodes.iter().map(|peer| peer.hints).find(too_many);
             overruns.extend(hints.map(|n| format!("site {} keeps {n} hints", running.site)));
         }
         let mut records = self.records();
@@ -52,21 +52,21 @@ impl Cluster {
         records.collected |= collected;
     }
 
-    /// Records what a node holds that began empty and counts from now on.
+    /// Records the data of a node that started empty, when it first counts for quorums.
     fn note_newcomer(&self, running: &Running) {
         let mut places = self.places();
         let Some(place) = places.get_mut(&running.site) else { return };
         let Some(started) = place.empty_since.take() else { return };
         let held = entries(&running.store).into_iter().map(|(key, entry)| (key, entry.version));
         let (site, counted) = (running.site, self.world.now());
-        let horizon = running.client.cluster().horizon.unwrap_or_default();
-        let newcomer = Newcomer { site, started, counted, held: held.collect(), horizon };
+        let gc_watermark = running.client.cluster().gc_watermark.unwrap_or_default();
+        let newcomer = Newcomer { site, started, counted, held: held.collect(), gc_watermark };
         self.records().newcomers.push(newcomer);
     }
 
-    /// Why the cluster is not what it has to become when nothing is wrong.
+    /// Why the cluster has not settled yet, or `None` if all nodes are healthy and hold the same data.
     pub fn unsettled(&self) -> Option<String> {
-        self.unsettled_members().or_else(|| {
+        self.unsettled_nodes().or_else(|| {
             let mut digests: Vec<Digest> =
                 self.running().iter().map(|running| running.store.digest()).collect();
             digests.dedup();
@@ -74,8 +74,8 @@ impl Cluster {
         })
     }
 
-    /// The same without a look at the data.
-    pub fn unsettled_members(&self) -> Option<String> {
+    /// Why the membership has not settled yet, or `None` if it has. Does not compare the nodes' stores.
+    pub fn unsettled_nodes(&self) -> Option<String> {
         let running = self.running();
         if running.len() != self.sites().into_iter().filter(|site| !self.is_gone(*site)).count() {
             return Some("not every node runs".into());
@@ -146,7 +146,7 @@ impl Cluster {
                     digest: running.store.digest(),
                     entries: entries(&running.store),
                     logged: kept.held(),
-                    horizon: kept.horizon,
+                    gc_watermark: kept.gc_watermark,
                     forgotten: kept.forgotten(),
                     forgotten_before: kept.forgotten_before,
                 }
@@ -162,18 +162,18 @@ pub fn entries(store: &Keyspace) -> BTreeMap<Key, Entry> {
     others.filter_map(|key| Some((key.clone(), store.get(&key)?))).collect()
 }
 
-/// What is wrong with a node's view of the others.
+/// Why a node's view of its peers has not settled, or `None` if all are alive and in sync.
 fn unsettled_view(status: &ClusterStatus, all: &BTreeSet<NodeId>) -> Option<String> {
-    let mut members = BTreeSet::from([status.node.member.id]);
-    for member in status.members.iter().filter(|m| m.state != MemberState::Left) {
-        members.insert(member.id());
-        if member.state != MemberState::Alive {
-            return Some(format!("sees {} as {:?}", member.id(), member.state));
+    let mut known = BTreeSet::from([status.node.node.id]);
+    for peer in status.nodes.iter().filter(|m| m.state != NodeState::Left) {
+        known.insert(peer.id());
+        if peer.state != NodeState::Alive {
+            return Some(format!("sees {} as {:?}", peer.id(), peer.state));
         }
-        if member.hints > 0 || !member.in_sync {
-            let (id, hints) = (member.id(), member.hints);
+        if peer.hints > 0 || !peer.in_sync {
+            let (id, hints) = (peer.id(), peer.hints);
             return Some(format!("is not in sync with {id} ({hints} hints)"));
         }
     }
-    (members != *all).then(|| format!("knows {members:?}, not {all:?}"))
+    (known != *all).then(|| format!("knows {known:?}, not {all:?}"))
 }

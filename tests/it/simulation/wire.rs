@@ -1,8 +1,8 @@
 //! The same nodes with the real gRPC adapter, over the simulated TCP of `turmoil`: handshakes,
 //! streams, keep-alives and reconnections, under partitions, holds and crashes.
 //!
-//! Fewer seeds than the rest, since every message is encoded; and not asked to repeat themselves to
-//! the letter, since the HTTP/2 library keeps its own order of things.
+//! This runs fewer seeds than the other simulations, because every message is encoded. Runs need not be exactly
+//! repeatable, because the HTTP/2 library has its own internal ordering.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -35,7 +35,7 @@ use super::world::{EPOCH, Seen};
 const PORT: u16 = 50_071;
 const NODES: u8 = 3;
 
-/// Seeds of every run of the tests.
+/// The number of seeds that a plain `cargo test` runs.
 const SEEDS: u64 = 2;
 
 const FAULTY: Duration = Duration::from_secs(20);
@@ -112,7 +112,7 @@ fn host(site: u8) -> String {
     format!("node-{site}")
 }
 
-/// One life of a node, with a client of its own until the faults end.
+/// Runs a node from start to crash, with its own client that works until the faults end.
 async fn live(place: Arc<Place>) -> turmoil::Result {
     let addr = format!("{}:{PORT}", host(place.site));
     let id = NodeId::new(u64::from(place.site) + 1);
@@ -199,7 +199,7 @@ async fn ask(place: &Place, node: NodeId, client: Arc<dyn ClientApi>, mut random
     }
 }
 
-/// One simulation; what the checks found.
+/// Runs one simulation, and returns the violations.
 fn simulate(seed: u64) -> Vec<String> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut sim = turmoil::Builder::new()
@@ -274,8 +274,8 @@ fn is_settled(places: &[Arc<Place>]) -> bool {
         let Some((client, store)) = running.as_ref() else { return false };
         let status = client.cluster();
         if client.readiness().is_err()
-            || status.members.len() + 1 != usize::from(NODES)
-            || !status.members.iter().all(|member| member.in_sync)
+            || status.nodes.len() + 1 != usize::from(NODES)
+            || !status.nodes.iter().all(|node| node.in_sync)
         {
             return false;
         }
@@ -316,7 +316,7 @@ fn evidence(places: &[Arc<Place>]) -> Evidence {
             digest,
             entries,
             logged,
-            horizon: Timestamp::ZERO,
+            gc_watermark: Timestamp::ZERO,
             forgotten: BTreeMap::new(),
             forgotten_before: BTreeMap::new(),
         });
@@ -325,7 +325,7 @@ fn evidence(places: &[Arc<Place>]) -> Evidence {
     evidence
 }
 
-/// The end of a future that waits for nothing.
+/// Gets the output of a future that is ready immediately.
 trait Now: Future + Sized {
     fn now(self) -> Self::Output {
         futures_util::FutureExt::now_or_never(self).unwrap()
@@ -335,7 +335,7 @@ trait Now: Future + Sized {
 impl<F: Future> Now for F {}
 
 #[test]
-fn nodes_that_speak_grpc_hold_the_same_once_faults_end() {
+fn grpc_nodes_converge_after_faults_end() {
     for seed in 1..=number("LALLY_SIM_GRPC_SEEDS").unwrap_or(SEEDS) {
         let found = simulate(seed);
         assert!(found.is_empty(), "seed {seed}: {}", found.join("\n"));

@@ -13,10 +13,10 @@ use super::cluster::{Cluster, REQUEST_TIMEOUT, Running};
 use super::history::{Op, OpKind, Outcome};
 use super::world::Detail;
 
-/// Keys that are written about once a second, so that operations meet.
+/// The number of keys that are written about once a second, so that operations overlap.
 const HOT_KEYS: u64 = 10;
 
-/// Keys that are left alone for long enough that a removal can be forgotten.
+/// The number of keys that stay idle long enough for their tombstones to be collected.
 const COLD_KEYS: u64 = 50;
 
 /// One client.
@@ -33,7 +33,7 @@ impl Client {
         Self { cluster: Arc::clone(cluster), number, random, writes: 0 }
     }
 
-    /// Asks one thing after the other, until this time.
+    /// Sends requests one at a time until `until`.
     pub async fn run(mut self, until: Instant) {
         while Instant::now() < until {
             if let Some(through) = self.cluster.next_node(&mut self.random).await {
@@ -79,7 +79,7 @@ impl Client {
         let answering = world.held(site, answering);
         let outcome = tokio::select! {
             biased;
-            () = through.life.cancelled() => Outcome::Unknown,
+            () = through.stopped.cancelled() => Outcome::Unknown,
             answer = answering => answer.map_or_else(Outcome::Refused, Outcome::Answered),
         };
         let returned = world.now();

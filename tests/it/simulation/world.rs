@@ -17,10 +17,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
-/// What every right clock says when a simulation begins.
+/// The true time at the start of a simulation, in nanoseconds since 1970.
 pub const EPOCH: u64 = 1_700_000_000_000_000_000;
 
-/// Events kept for whoever has to understand a failure.
+/// The number of recent events that are kept for failure reports.
 pub const TAIL: usize = 300;
 
 /// The place of a node: its number, which stays when its disk is replaced.
@@ -38,17 +38,17 @@ struct State {
     random: StdRng,
     trace: Trace,
     seen: BTreeMap<(Key, Version), Seen>,
-    /// What nodes took out.
+    /// The versions that nodes have expunged.
     expunged: BTreeSet<(Key, Version)>,
-    /// What they gave other timestamps, since their clocks had been ahead.
+    /// The versions that nodes restamped because their clocks had been ahead.
     restamped: Vec<Restamped>,
-    /// What they put into quarantine.
+    /// The versions that nodes have quarantined.
     quarantined: BTreeSet<(Key, Version)>,
-    /// Sites whose processes do nothing until then.
+    /// The frozen sites, each with the time at which it resumes.
     frozen: BTreeMap<Site, Instant>,
     /// How far ahead a clock was at most, in nanoseconds.
     furthest_ns: i64,
-    /// Bounds that did not hold.
+    /// Descriptions of the bounds that were exceeded.
     overruns: Vec<String>,
 }
 
@@ -57,7 +57,7 @@ struct State {
 pub struct Seen {
     pub content: Content,
     pub first: Duration,
-    /// In whose logs it was.
+    /// The sites that logged this version.
     pub sites: BTreeSet<Site>,
     /// Another content that was seen under the same version of the same key.
     pub conflict: Option<Content>,
@@ -102,7 +102,7 @@ impl World {
         Timestamp::from_nanos((EPOCH + elapsed).saturating_add_signed(offset_ns))
     }
 
-    /// A clock is off by this many nanoseconds from now on.
+    /// Records a clock offset, to track how far ahead any clock has been.
     pub fn note_offset(&self, offset_ns: i64) {
         let mut state = self.state();
         state.furthest_ns = state.furthest_ns.max(offset_ns);
@@ -119,17 +119,17 @@ impl World {
         self.state().random.random_range(range)
     }
 
-    /// Whether something happens that does so this many times in a thousand.
+    /// Returns true with a probability of `per_mille` in 1,000.
     pub fn chance(&self, per_mille: u64) -> bool {
         per_mille > 0 && self.pick(0..1_000) < per_mille
     }
 
-    /// A duration of whole milliseconds.
+    /// A random duration from `range`, in whole milliseconds.
     pub fn millis(&self, range: std::ops::Range<u64>) -> Duration {
         Duration::from_millis(self.pick(range))
     }
 
-    /// One of these.
+    /// A random element of `choices`, or `None` if it is empty.
     pub fn one_of<T: Clone>(&self, choices: &[T]) -> Option<T> {
         if choices.is_empty() {
             return None;
@@ -144,12 +144,12 @@ impl World {
         self.state().trace.push(event);
     }
 
-    /// Notes a number that decides about what comes next but tells a reader little.
+    /// Mixes `number` into the trace's hash without adding a readable event.
     pub fn note_quietly(&self, number: u64) {
         self.state().trace.mix(number);
     }
 
-    /// An entry enters the log of a site.
+    /// Records that `write` was appended to the log at `site`.
     pub fn saw(&self, site: Site, write: &KeyedEntry) {
         let now = self.now();
         let mut state = self.state();
@@ -171,12 +171,12 @@ impl World {
         self.state().seen.clone()
     }
 
-    /// A node takes an entry out.
+    /// Records that a node expunged this version.
     pub fn expunged(&self, key: &Key, version: Version) {
         self.state().expunged.insert((key.clone(), version));
     }
 
-    /// A node gives an entry another timestamp.
+    /// Records that a node gave an entry a new timestamp.
     pub fn restamped(&self, restamped: Restamped) {
         self.state().restamped.push(restamped);
     }
@@ -186,12 +186,12 @@ impl World {
         self.state().restamped.clone()
     }
 
-    /// Every version that was taken out anywhere.
+    /// Every version that any node has expunged.
     pub fn all_expunged(&self) -> BTreeSet<(Key, Version)> {
         self.state().expunged.clone()
     }
 
-    /// A node puts an entry into quarantine.
+    /// Records that a node quarantined an entry.
     pub fn quarantined(&self, site: Site, ghost: &KeyedEntry) {
         self.note("quarantine", site, site, Detail::Entry(ghost.clone()));
         self.state().quarantined.insert((ghost.key.clone(), ghost.entry.version));
@@ -202,12 +202,12 @@ impl World {
         self.state().quarantined.clone()
     }
 
-    /// The process at a site does nothing for this long, and then goes on.
+    /// Freezes the process at `site` for `lasts`.
     pub fn freeze(&self, site: Site, lasts: Duration) {
         self.state().frozen.insert(site, Instant::now() + lasts);
     }
 
-    /// A process that was killed is frozen no more.
+    /// Unfreezes `site`. Used when a new process starts there.
     pub fn thaw(&self, site: Site) {
         self.state().frozen.remove(&site);
     }
@@ -223,7 +223,7 @@ impl World {
         }
     }
 
-    /// What the process at a site works on: nothing of it happens while that is frozen.
+    /// Runs `work` as part of the process at `site`: it is not polled while that site is frozen.
     pub async fn held<T>(&self, site: Site, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
@@ -240,12 +240,12 @@ impl World {
         }
     }
 
-    /// A bound did not hold.
+    /// Records that a bound was exceeded.
     pub fn overrun(&self, what: String) {
         self.state().overruns.push(what);
     }
 
-    /// Bounds that did not hold.
+    /// Descriptions of the bounds that were exceeded.
     pub fn overruns(&self) -> Vec<String> {
         self.state().overruns.clone()
     }

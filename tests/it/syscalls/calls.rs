@@ -1,37 +1,36 @@
 //! The system calls in a trace that concern the data directory.
 
-/// A call, as it began.
+/// One system call from an `strace` trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
     pub thread: u32,
     pub name: String,
-    /// What it is about, relative to the data directory, which is `.` itself, and lies in `..`.
+    /// The paths that the call touches, relative to the data directory. That directory is `.` and its parent `..`.
     pub paths: Vec<String>,
-    /// Whether it failed because it was told to.
+    /// Whether the call failed because of an injected error.
     pub is_injected: bool,
-    /// Whether it never came back.
+    /// Whether the call never returned.
     pub is_cut_off: bool,
 }
 
 impl Call {
-    /// What tells it from others in a message.
+    /// Formats the call as `name(paths)` for messages.
     pub fn shown(&self) -> String {
         format!("{}({})", self.name, self.paths.join(", "))
     }
 
-    /// Whether it writes a file of the log, or forces one to disk.
+    /// Whether the call writes or syncs a log file.
     pub fn forces_or_writes_log(&self) -> bool {
         ["write", "fsync", "fdatasync"].contains(&self.name.as_str())
             && self.paths.iter().all(|path| path.starts_with("log/"))
     }
 
-    /// The paths by which `strace -P` finds it: of `rename` (not of `renameat`) it reads the first
-    /// alone.
+    /// The paths that `strace -P` matches for this call. For `rename`, unlike `renameat`, that is only the first.
     pub fn watched(&self) -> &[String] {
         if self.name == "rename" { &self.paths[..1] } else { &self.paths }
     }
 
-    /// Whether `strace -P` with these would show it.
+    /// Whether `strace -P` with `paths` would show this call.
     pub fn concerns(&self, paths: &[String]) -> bool {
         self.watched().iter().any(|path| paths.contains(path))
     }
@@ -91,7 +90,7 @@ fn paths(args: &str, dir: &str) -> Vec<String> {
     found
 }
 
-/// A log that is set aside gets its time as a name, another one in each run.
+/// Replaces the timestamp in the name of a log that was set aside with `TIME`, because it differs in each run.
 fn without_time(path: &str) -> String {
     match path.split_once(".bak-") {
         Some((name, rest)) => {
@@ -103,7 +102,7 @@ fn without_time(path: &str) -> String {
 }
 
 #[test]
-fn calls_are_read_from_a_trace() {
+fn calls_are_parsed_from_strace_output() {
     let trace = "\
 7 openat(AT_FDCWD</cwd>, \"/w/d\", O_RDONLY) = 3</w/d>\n\
 8 write(4</w/d/log/1.log>, \"\"..., 9 <unfinished ...>\n\

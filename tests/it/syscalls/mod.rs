@@ -1,4 +1,4 @@
-//! Every system call that a node makes on its data directory fails once, and kills it once.
+//! Fault injection at every system call that a node makes on its data directory: each fails once, and kills once.
 //!
 //! A fixed script runs against one real process: a start, writes and removals, a compaction beside
 //! writes, more writes, a graceful stop. A first run is traced, and every call of it that concerns the
@@ -15,7 +15,7 @@
 //!
 //! [`calls`] reads traces, [`workload`] is what the client does and knows, [`scenes`] are the starts
 //! (first, after a crash, with `--fresh`, with `--replay-log`) and runs them, [`sweep`] goes through all of
-//! it and writes the result. `make syscalls` is the full size; `docs/testing.md` says it for readers.
+//! it and writes the result. `make verify PARTS=syscalls SIZE=full` is the full size; `docs/testing.md` says it for readers.
 //!
 //! Not here: a write that returns fewer bytes than it was given. `strace` cannot make one (`retval=`
 //! skips the call: bytes that the node believes written would be nowhere). Disks that are really full

@@ -1,25 +1,24 @@
 //! How one call of a traced run is singled out: which paths to watch, and which number to wait for.
 //!
-//! `strace` counts the calls of a name that concern the watched paths, each thread for itself, and
-//! injures every thread's n-th. A plan is good if the target is the first that is injured, and best if
-//! it is the only one.
+//! `strace` counts the calls of one name on the watched paths, separately for each thread, and injects the fault
+//! into every thread's n-th call. A plan is usable if the target is hit first, and best if nothing else is hit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::calls::Call;
 
-/// What to tell `strace`.
+/// The `strace` settings that inject a fault into one call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     pub call: String,
-    /// Relative to the data directory.
+    /// The paths to watch, relative to the data directory.
     pub paths: Vec<String>,
     pub when: usize,
-    /// Calls of other threads that it would injure later.
+    /// The number of later calls on other threads that would also be hit.
     pub others: usize,
 }
 
-/// The plan for the call at this place of a run; `None` if it cannot be hit before any other.
+/// The plan for the call at index `target`, or `None` if another call would always be hit first.
 pub fn plan(calls: &[Call], target: usize) -> Option<Plan> {
     let call = &calls[target];
     let own: Vec<_> = call.watched().iter().filter(|path| is_known_before(path)).collect();
@@ -55,19 +54,19 @@ pub fn plan(calls: &[Call], target: usize) -> Option<Plan> {
     best
 }
 
-/// Names with the time in them are not the same in the next run.
+/// Whether `path` is the same in every run. Names that contain a timestamp are not.
 fn is_known_before(path: &str) -> bool {
     !path.contains(".bak-")
 }
 
-/// The number of the call at this place among its thread's.
+/// The 1-based number of the call at `target` among its thread's calls of that name on `paths`.
 fn number_of(calls: &[Call], target: usize, paths: &[String]) -> usize {
     let Call { thread, name, .. } = &calls[target];
     let before = calls[..=target].iter();
     before.filter(|c| c.thread == *thread && c.name == *name && c.concerns(paths)).count()
 }
 
-/// The places of all calls that would be injured.
+/// The indexes of all calls that these settings would hit.
 fn hits(calls: &[Call], name: &str, paths: &[String], when: usize) -> Vec<usize> {
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
     let counted = calls.iter().enumerate().filter(|(_, c)| c.name == name && c.concerns(paths));
@@ -90,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_of_a_thread_that_is_alone_with_its_file_is_hit_alone() {
+    fn call_on_file_of_one_thread_is_targeted_exactly() {
         let calls = [call(1, "."), call(2, "a"), call(1, "."), call(2, "a")];
         for (target, path, when) in [(0, ".", 1), (1, "a", 1), (2, ".", 2), (3, "a", 2)] {
             let paths = vec![path.to_owned()];
@@ -100,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_behind_another_threads_of_the_same_number_is_reached_over_other_files() {
+    fn call_shadowed_by_other_thread_is_targeted_via_extra_paths() {
         // Of the two on the directory the first would always be hit instead.
         let calls = [call(1, "."), call(2, "a"), call(2, ".")];
         let planned = plan(&calls, 2).unwrap();
@@ -109,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_renamed_is_watched_by_the_name_that_it_had() {
+    fn renamed_file_is_watched_by_its_old_name() {
         let rename = |to: &str| Call {
             name: "rename".into(),
             paths: vec!["new".into(), to.into()],
@@ -120,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_told_from_an_earlier_call_has_no_plan() {
+    fn indistinguishable_call_has_no_plan() {
         assert_eq!(plan(&[call(1, "."), call(2, ".")], 1), None);
         assert_eq!(plan(&[call(1, "log.bak-1")], 0), None);
     }

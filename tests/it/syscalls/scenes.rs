@@ -1,4 +1,4 @@
-//! The starts of a node, and one run of one: under `strace`, through its script, to its end.
+//! The startup scenarios, and how one of them is run under `strace` from start to exit.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use super::super::process::node::{Finished, Node, Setup};
-use super::super::process::wait::{PATIENCE, eventually, is, look_until};
+use super::super::process::wait::{TIMEOUT, eventually, is, look_until};
 use super::calls::{Call, calls};
 use super::plan::Plan;
 use super::workload::{Ledger, Told, Worker};
@@ -15,26 +15,26 @@ use super::workload::{Ledger, Told, Worker};
 /// The calls that change files or name them.
 pub const CHANGING: &str = "openat,write,pwrite64,writev,fsync,fdatasync,rename,renameat,renameat2,\
     ftruncate,fallocate,unlink,unlinkat,mkdir,mkdirat,rmdir";
-/// Those that only look.
+/// The read-only calls.
 const LOOKING: &str = "read,pread64,getdents64,statx,newfstatat,fstatfs,flock,lseek";
 
-/// Where a run begins, and how far it goes.
+/// A scenario: the state that the node starts from, and the part of the script that is traced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scene {
-    /// No data directory; the whole script, with this policy.
+    /// A first start without a data directory. Runs the whole script with this fsync policy.
     First(&'static str),
-    /// The same, and traced from just before SIGTERM.
+    /// A first start that is traced only from just before SIGTERM.
     Stop,
-    /// A node that was killed, with what crashes leave: a torn tail, drafts, files that a snapshot
-    /// stands for.
+    /// A restart after a kill, with what crashes leave: a torn tail, temporary files, and files superseded by a
+    /// snapshot.
     Restart,
-    /// The same with `--fresh`.
+    /// A restart after a kill, with `--fresh`.
     Fresh,
-    /// The same with `--replay-log` of its own log.
+    /// A restart after a kill, with `--replay-log` of the node's own log.
     Replay,
 }
 
-/// What is done to a call.
+/// The fault that is injected into a system call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Injury {
     Kill,
@@ -103,7 +103,7 @@ pub struct Template {
 }
 
 impl Template {
-    /// That of a node that lived and was killed, with what crashes leave behind.
+    /// Builds the data directory of a node that ran and was killed, including typical crash leftovers.
     pub fn build() -> Self {
         let setup = Setup::new().args(["--fsync", "always"]);
         let mut node = setup.clone().start_ready();
@@ -126,12 +126,12 @@ impl Template {
     }
 }
 
-/// What came of a run.
+/// The result of one run.
 pub struct Run {
     pub calls: Vec<Call>,
     pub end: Finished,
     pub told: Told,
-    /// Whether it came as far as listening.
+    /// Whether the node got as far as listening.
     pub listened: bool,
     /// What was wrong after the restart.
     pub after: Vec<String>,
@@ -143,9 +143,9 @@ pub fn run(scene: Scene, template: &Template, injury: Option<(&Plan, Injury)>) -
     let setup = Setup::new();
     let dir = setup.dir().canonicalize().unwrap();
     // Not in the working directory, which `strace` shows with every relative name.
-    let home = dir.join("home");
-    fs::create_dir(&home).unwrap();
-    let data = home.join("data");
+    let primary = dir.join("primary");
+    fs::create_dir(&primary).unwrap();
+    let data = primary.join("data");
     let mut ledger = Ledger::default();
     if scene.begins_with_data() {
         copy(&template.setup.data_dir(), &data);
@@ -203,7 +203,7 @@ pub fn run(scene: Scene, template: &Template, injury: Option<(&Plan, Injury)>) -
     Run { calls, end, told, listened, after, data }
 }
 
-/// What `strace` is told.
+/// The command-line options for `strace`.
 fn options(trace: &Path, data: &Path, injury: Option<(&Plan, Injury)>) -> Vec<String> {
     let mut options: Vec<String> =
         ["-f", "-y", "-s", "0", "-o", &trace.display().to_string()].map(str::to_owned).into();
@@ -235,14 +235,14 @@ fn attach(node: &Node, options: &[String]) -> Child {
     let mut lines = BufReader::new(tracer.stderr.take().unwrap()).lines();
     let attached = lines.find(|line| line.as_ref().is_ok_and(|line| line.contains("attached")));
     assert!(attached.is_some(), "strace does not attach");
-    // Threads that come are announced, too: nobody must have to wait for us to read it.
+    // `strace` also reports new threads. Drain its stderr so that it never blocks.
     std::thread::spawn(move || lines.for_each(drop));
     tracer
 }
 
-/// Whether it becomes ready, rather than end.
+/// Waits until the node is ready or has exited, and returns whether it is ready.
 fn is_ready(node: &mut Node) -> bool {
-    let ready = look_until(PATIENCE, || match node.readiness() {
+    let ready = look_until(TIMEOUT, || match node.readiness() {
         Ok(()) => Ok(true),
         Err(seen) => is(node.has_ended(), seen).map(|()| false),
     });
@@ -251,7 +251,7 @@ fn is_ready(node: &mut Node) -> bool {
 
 /// The trace, once every thread has ended.
 fn whole_trace(path: &Path) -> String {
-    eventually("the trace is complete", PATIENCE, || {
+    eventually("the trace is complete", TIMEOUT, || {
         let trace = fs::read_to_string(path).unwrap_or_default();
         let mut threads: BTreeMap<&str, bool> = BTreeMap::new();
         for line in trace.lines() {

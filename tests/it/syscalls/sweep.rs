@@ -1,6 +1,6 @@
-//! Every target, one injury after the other; and the result.
+//! Injects each fault into each target call, and reports the results.
 //!
-//! `make test-system` makes a fixed sample of the runs, `make syscalls` all of them, and writes what came of
+//! `make verify PARTS=syscalls` makes a fixed sample of the runs, with `SIZE=full` all of them, and writes what came of
 //! them below `docs/results`. `LALLY_SYSCALLS_ONLY` picks those whose line contains a text.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,17 +18,17 @@ use super::scenes::{CHANGING, Injury, Run, Scene, Template, run};
 use super::verdict::{Class, hit, judge};
 use crate::results::{self, from_env, say};
 
-/// Runs without injuries of each script.
+/// The number of fault-free runs of each script.
 const WHOLE_RUNS: usize = 4;
 
-/// Runs of a sample.
+/// The number of runs in a sample.
 const SAMPLE: usize = 36;
 /// Runs at a time: a run mostly waits.
 const AT_A_TIME: usize = 2;
-/// How often a call that was not hit is aimed at: which thread does something is not always the same.
+/// How many tries a target gets. It can be missed, because the thread that makes a call varies between runs.
 const TRIES: usize = 4;
 
-/// A call to be injured.
+/// A system call to inject faults into.
 #[derive(Clone)]
 struct Target {
     scene: Scene,
@@ -36,7 +36,7 @@ struct Target {
     plan: Option<Plan>,
 }
 
-/// One injury of one call.
+/// One fault to inject into one call.
 struct Job<'a> {
     target: &'a Target,
     injury: Injury,
@@ -52,18 +52,18 @@ impl Job<'_> {
     }
 }
 
-/// What came of the jobs.
+/// The combined results of all jobs.
 #[derive(Default)]
 struct Results {
     classes: BTreeMap<(String, Injury), BTreeMap<Class, usize>>,
     broken: Vec<String>,
-    /// Hit another call each time.
+    /// The jobs that missed their target call on every try.
     astray: Vec<String>,
 }
 
 #[test]
-#[ignore = "a campaign that needs strace; run by make syscalls"]
-fn every_system_call_that_fails_or_kills_a_node_loses_nothing_and_is_not_passed_over_in_silence() {
+#[ignore = "a campaign that needs strace; run by make verify PARTS=syscalls"]
+fn syscall_faults_lose_no_data_and_are_reported() {
     let began = Instant::now();
     let is_full = std::env::var_os("LALLY_SYSCALLS").is_some();
     let only: String = from_env("LALLY_SYSCALLS_ONLY").unwrap_or_default();
@@ -114,9 +114,8 @@ fn every_system_call_that_fails_or_kills_a_node_loses_nothing_and_is_not_passed_
     assert!(jobs.len() >= SAMPLE || !only.is_empty(), "{} runs", jobs.len());
 }
 
-/// The calls of a run without injuries. Aimed at are those that another one makes as well: which thread
-/// makes them, and how many writes are one, is not the same each time. Of some runs the one in which
-/// the most can be aimed at.
+/// The calls of a fault-free run. A call gets a plan only if another run has the same plan, because threads and
+/// write batching vary between runs. Of several runs, the one with the most such calls is used.
 fn targets(scene: Scene, template: &Template) -> Vec<Target> {
     let runs: Vec<_> = (0..WHOLE_RUNS).map(|_| whole_run(scene, template)).collect();
     let plans = |calls: &Vec<Call>| (0..calls.len()).map(|at| plan(calls, at)).collect::<Vec<_>>();
@@ -143,7 +142,7 @@ fn whole_run(scene: Scene, template: &Template) -> Vec<Call> {
 
 fn jobs_of(target: &Target) -> Vec<Job<'_>> {
     let changes = CHANGING.split(',').any(|name| name.trim() == target.call.name);
-    // A look can fail, but there is no space that it could need, and a kill there is one elsewhere.
+    // A read-only call can fail, but needs no disk space, and a kill there equals a kill at another call.
     let injuries = if changes { &Injury::ALL[..] } else { &[Injury::Eio] };
     let is_planned = target.plan.is_some();
     injuries.iter().filter(|_| is_planned).map(|&injury| Job { target, injury }).collect()
@@ -181,14 +180,14 @@ fn do_job(job: &Job<'_>, template: &Template, results: &Mutex<Results>) {
     results.lock().unwrap().astray.push(job.line());
 }
 
-/// What the node said last.
+/// The node's exit code, the client's results, and the last lines of stderr.
 fn excerpt(run: &Run) -> String {
     let lines: Vec<_> = run.end.stderr.lines().collect();
     let last = lines[lines.len().saturating_sub(8)..].join("\n  | ");
     format!("  exit code {:?}, {:?}\n  | {last}", run.end.code, run.told)
 }
 
-/// Does something with each of these, a few at a time.
+/// Applies `work` to each item, `AT_A_TIME` in parallel, and returns the results in order.
 fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let results: Mutex<Vec<(usize, R)>> = Mutex::new(Vec::new());

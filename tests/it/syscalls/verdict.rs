@@ -1,26 +1,26 @@
-//! What may come of an injury.
+//! The allowed outcomes of an injected fault.
 //!
-//! Never silence: a call that failed was done again or mattered to nobody (a short list), or the log of
-//! the node names the file, or a client was told, or the process ended with exit code 1 and a message
-//! that names the file. A failed sync or write of a segment leaves no choice.
+//! A failure must never be silent. Either the call is retried or is on a short list of harmless ones, or the
+//! node's log names the file, or a client gets an error, or the process exits with code 1 and a message that
+//! names the file. A failed sync or write of a segment has exactly one allowed outcome.
 
 use super::calls::Call;
 use super::plan::Plan;
 use super::scenes::{Injury, Run};
 
-/// What came of it.
+/// The outcome of an injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
     /// The call was not made.
     Missed,
     Killed,
-    /// Nobody saw a difference.
+    /// The fault had no visible effect.
     Unnoticed,
-    /// The node went on, and said so.
+    /// The node logged the failure and kept running.
     Logged,
-    /// A client was told, and the node went on.
+    /// A client got an error, and the node kept running.
     Answered,
-    /// The node ended, and said why.
+    /// The node exited with an error message.
     Ended,
 }
 
@@ -47,7 +47,7 @@ pub fn hit<'a>(run: &'a Run, plan: &Plan, injury: Injury) -> Option<&'a Call> {
     }
 }
 
-/// What came of a run, or what is wrong with it.
+/// Classifies the outcome of a run. Fails with a description if the outcome is not allowed.
 pub fn judge(run: &Run, hit: Option<&Call>, injury: Option<Injury>) -> Result<Class, String> {
     let wrong: Vec<_> = run.told.wrong.iter().chain(&run.after).cloned().collect();
     if !wrong.is_empty() {
@@ -72,7 +72,7 @@ pub fn judge(run: &Run, hit: Option<&Call>, injury: Option<Injury>) -> Result<Cl
 fn class(run: &Run, hit: Option<&Call>, injury: Option<Injury>) -> Result<Class, String> {
     let told = &run.told;
     let refused = told.full + told.in_doubt + told.not_compacted;
-    // Whoever looks for the file must find it by what the node says.
+    // The node's message must name the path, so that an operator can find it.
     let is_parent = hit.is_some_and(|call| call.paths == [".."]);
     let place = if is_parent { run.data.parent().unwrap() } else { &run.data };
     let place = place.display().to_string();
@@ -121,7 +121,7 @@ fn class(run: &Run, hit: Option<&Call>, injury: Option<Injury>) -> Result<Class,
     }
 }
 
-/// Whether this may come of it, in a node that serves clients or is still starting.
+/// Whether `class` is an allowed outcome of `injury` at `call`. `serves` is false while the node is starting.
 fn may(class: Class, call: &Call, injury: Injury, serves: bool) -> bool {
     let paths = &call.paths;
     let about = |ending: &str| paths.iter().any(|path| path.ends_with(ending));
@@ -129,10 +129,10 @@ fn may(class: Class, call: &Call, injury: Injury, serves: bool) -> bool {
     let is_write = call.name.contains("write");
     let is_segment = about(".log") && !about(".new");
     match (injury, class) {
-        // Those that are interrupted are made again.
+        // Interrupted calls are retried.
         (_, Class::Missed | Class::Killed) | (Injury::Eintr, Class::Unnoticed) => true,
         (Injury::Eintr, _) if is_sync || is_write => false,
-        // What was synced in vain is believed nowhere; a directory of the log is part of it.
+        // After a failed sync of a segment or of the log directory, the log cannot be trusted.
         (Injury::Eio | Injury::Enospc, _) if is_sync && (is_segment || paths == &["log"]) => {
             class == Class::Ended
         }
@@ -145,7 +145,7 @@ fn may(class: Class, call: &Call, injury: Injury, serves: bool) -> bool {
     }
 }
 
-/// Whether a call may fail and nobody needs to know.
+/// Whether `call` may fail without being reported.
 fn matters_to_nobody(call: &Call) -> bool {
     let is_log_file = call.paths.iter().any(|path| path.starts_with("log/"));
     match call.name.as_str() {
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_or_write_of_a_segment_must_end_the_node() {
+    fn failed_segment_sync_or_write_must_stop_node() {
         let segment = "log/0000000000000001.log";
         for class in [Class::Unnoticed, Class::Logged, Class::Answered] {
             for injury in [Injury::Eio, Injury::Enospc] {
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_is_not_unnoticed_but_for_a_few_calls() {
+    fn only_few_calls_may_fail_silently() {
         for name in ["openat", "rename", "unlink", "mkdir", "read", "getdents64", "statx"] {
             assert!(!may(Class::Unnoticed, &call(name, "log"), Injury::Eio, true), "{name}");
         }

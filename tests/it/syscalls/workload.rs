@@ -10,10 +10,9 @@ use serde_json::json;
 
 use super::super::process::client::{Client, JSON, Reply};
 use super::super::process::node::Node;
-use super::super::process::wait::{PATIENCE, is, look_until};
+use super::super::process::wait::{TIMEOUT, is, look_until};
 
-/// How often a compaction is tried before it is said not to work any more: an injury hits a call of
-/// each of a few threads.
+/// How often a compaction is tried before it counts as broken. One fault can hit a call on each of a few threads.
 const COMPACTIONS: usize = 5;
 
 /// What a key may hold: `None` is absent.
@@ -22,7 +21,7 @@ pub type State = Option<String>;
 #[derive(Debug, Clone, Default)]
 struct Known {
     acknowledged: State,
-    /// Sent since, and perhaps done.
+    /// States that were sent after the last acknowledged one, and may have been applied.
     in_doubt: Vec<State>,
 }
 
@@ -37,19 +36,19 @@ impl Known {
 pub struct Ledger(BTreeMap<String, Known>);
 
 impl Ledger {
-    /// The keys, with what must be there if nothing is in doubt.
+    /// The expected state of `key`. It is created if the key is new.
     fn known(&mut self, key: &str) -> &mut Known {
         self.0.entry(key.to_owned()).or_default()
     }
 
-    /// The log may have been given up for an empty one.
+    /// Allows every key to be absent, because the log may have been replaced with an empty one.
     pub fn may_be_gone(&mut self) {
         for known in self.0.values_mut() {
             known.in_doubt.push(None);
         }
     }
 
-    /// It has.
+    /// Expects every key to be absent, because the log was replaced with an empty one.
     pub fn is_gone(&mut self) {
         self.0.values_mut().for_each(|known| *known = Known::default());
     }
@@ -78,7 +77,7 @@ impl Ledger {
     }
 }
 
-/// What the client was told.
+/// A tally of the replies that the client got.
 #[derive(Debug, Clone, Default)]
 pub struct Told {
     pub done: usize,
@@ -88,11 +87,11 @@ pub struct Told {
     pub full: usize,
     /// Compactions that failed with a documented error.
     pub not_compacted: usize,
-    /// However often it was asked for.
+    /// Whether every compaction attempt failed.
     pub never_compacted: bool,
     /// 503 `shutting_down`, or no answer at all.
     pub is_over: bool,
-    /// What no client should be told.
+    /// Replies that no client should ever get.
     pub wrong: Vec<String>,
 }
 
@@ -108,7 +107,7 @@ impl Told {
     }
 }
 
-/// A client of one node, until that ends.
+/// A client that runs the script against one node, until that node stops.
 pub struct Worker {
     client: Client,
     pub ledger: Ledger,
@@ -150,7 +149,7 @@ impl Worker {
         }
     }
 
-    /// A short life after a start: what is there is read, something is written.
+    /// A short script for after a start: checks the existing data, then writes and deletes a key.
     pub fn look_around(&mut self) {
         self.check();
         self.write("k1", Some("third"));
@@ -182,7 +181,7 @@ impl Worker {
                 *known = Known { acknowledged: state, in_doubt: Vec::new() };
                 self.told.done += 1;
             }
-            // Its log failed while it wrote: perhaps it did.
+            // The node's log failed during the write, so the write may have been applied.
             Ok((200, verdict, ..)) if verdict == "partial" => self.told.in_doubt += 1,
             Ok((507, _, code, _)) if code == "disk_full" => {
                 known.in_doubt.pop();
@@ -194,7 +193,7 @@ impl Worker {
         }
     }
 
-    /// Has the log compacted, again if it did not work.
+    /// Compacts the log, and retries on failure.
     fn compact(&mut self) {
         for _ in 0..COMPACTIONS {
             let reply = self.client.try_send("POST", "/admin/compact", &[], b"");
@@ -222,11 +221,11 @@ impl Worker {
         self.told.never_compacted = true;
     }
 
-    /// Until the log was synced by itself, which `everysec` does after a second.
+    /// Waits for a background sync of the log, which `everysec` does after a second.
     fn wait_for_sync(&mut self) {
         let client = &mut self.client;
         let mut first = None;
-        let synced = look_until(PATIENCE, || {
+        let synced = look_until(TIMEOUT, || {
             let Ok(reply) = client.try_send("GET", "/metrics", &[], b"") else {
                 return Ok(false);
             };

@@ -1,39 +1,39 @@
-//! `Batch`: appends that are written together, and the callers that wait for them.
+//! `AppendBatch`: appends that are written together, and the callers that wait for them.
 
+use lally_ports::{LogError, LogRecord};
 use tokio::sync::oneshot;
 
-use crate::adapters::file_aof::files::reserve::AllocationRequest;
-use crate::adapters::file_aof::files::watermarks::Watermarks;
-use crate::ports::{LogError, LogRecord};
+use crate::files::reserve::AllocationRequest;
+use crate::files::watermarks::Watermarks;
 
 use super::records::Records;
 
-/// Tells a caller the result.
+/// Sends the result of an append to its caller.
 pub(crate) type ResultSender = oneshot::Sender<Result<(), LogError>>;
 
-/// A result that is not known yet.
+/// Receives the result of a pending append.
 pub(crate) type ResultReceiver = oneshot::Receiver<Result<(), LogError>>;
 
 #[derive(Default)]
-pub(crate) struct Batch {
+pub(crate) struct AppendBatch {
     pub(crate) records: Records,
     appends: Vec<Append>,
-    /// The sequence of its first record.
+    /// The sequence number of the first record.
     pub(crate) first_sequence: u64,
-    /// The highest clock bound and horizon in it.
+    /// The highest clock bound and GC watermark in the batch.
     pub(crate) marks: Watermarks,
-    /// Disk space to allocate before it is written.
+    /// Disk space to allocate before the batch is written.
     pub(crate) ahead: Option<AllocationRequest>,
 }
 
 struct Append {
     records: usize,
     holds_values: bool,
-    /// Tells the caller the result. `None` if the caller writes the batch itself.
+    /// Sends the result to the caller. `None` if the caller writes the batch itself.
     done: Option<ResultSender>,
 }
 
-impl Batch {
+impl AppendBatch {
     /// Adds an append. `done` gets its result.
     pub(crate) fn add(&mut self, records: &[LogRecord], done: Option<ResultSender>) {
         for record in records {
@@ -47,7 +47,7 @@ impl Batch {
         });
     }
 
-    /// Gives the records their sequences.
+    /// Assigns sequence numbers to the records.
     pub(crate) fn number(&mut self, salt: u64) {
         self.records.number(self.first_sequence, salt);
     }
@@ -77,7 +77,7 @@ impl Batch {
         dropped
     }
 
-    /// Clears the batch but keeps its buffers. Returns the callers that wait.
+    /// Clears the batch but keeps its buffers. Returns the waiting callers.
     pub(crate) fn empty(&mut self) -> Vec<ResultSender> {
         let waiting = self.appends.drain(..).filter_map(|append| append.done).collect();
         self.records.clear();
@@ -85,7 +85,7 @@ impl Batch {
         waiting
     }
 
-    /// The callers that wait.
+    /// Consumes the batch and returns the callers that wait for its result.
     pub(crate) fn into_waiting(self) -> Vec<ResultSender> {
         self.appends.into_iter().filter_map(|append| append.done).collect()
     }

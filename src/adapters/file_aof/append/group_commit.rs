@@ -11,13 +11,15 @@
 
 use std::time::{Duration, Instant};
 
-/// The shortest limit for a wait. Clients on the same machine need that long.
+/// The minimum timeout for waiting for more records. Even clients on the same machine need this long.
 const MIN_WAIT: Duration = Duration::from_micros(1_500);
 
-/// The longest limit for a wait. Between the two, it is half the duration of a sync, since one sync is saved.
+/// The maximum timeout for waiting for more records. Within the two bounds, the timeout is half the duration of
+/// a sync, since waiting saves one sync.
 const MAX_WAIT: Duration = Duration::from_millis(20);
 
-/// After a wait in vain, this many batches do not wait. The number doubles with each further one, up to the maximum.
+/// How many batches skip the wait after a wait has timed out. Doubles with each further timeout, up to the
+/// maximum.
 const FIRST_SKIPS: u32 = 32;
 const MAX_SKIPS: u32 = 4_096;
 
@@ -27,7 +29,7 @@ pub(crate) struct GroupCommit {
     wait: Duration,
     /// When the current wait ends. `None` if no batch is waiting.
     until: Option<Instant>,
-    /// How many batches do not wait now, and how many will not after the next wait in vain.
+    /// How many more batches skip the wait, and how many will skip it after the next timeout.
     skips_left: u32,
     next_skips: u32,
 }
@@ -39,7 +41,7 @@ impl Default for GroupCommit {
 }
 
 impl GroupCommit {
-    /// Notes that a batch was answered: how many records it had, how long its sync took, and how many are queued now.
+    /// Records an acknowledged batch: how many records it had, how long its sync took, and how many are queued now.
     pub(crate) fn record(&mut self, answered: usize, sync: Duration, queued: usize) {
         self.expected = answered + queued;
         self.wait = (sync / 2).clamp(MIN_WAIT, MAX_WAIT);
@@ -77,7 +79,7 @@ impl GroupCommit {
         self.until.is_some() && queued < self.expected
     }
 
-    /// Ends the wait. There is no other until the next batch is answered.
+    /// Ends the wait. No batch waits again until the next one is acknowledged.
     pub(crate) const fn end(&mut self) {
         (self.expected, self.until) = (0, None);
     }
@@ -100,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_waits_for_those_that_were_answered_and_no_longer_than_half_a_sync() {
+    fn batch_waits_for_expected_records_at_most_half_a_sync() {
         let (mut group_commit, began) = (GroupCommit::default(), Instant::now());
         // The first batch has nothing to wait for.
         assert_eq!(after(&mut group_commit, 1, began, 0), None);
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn one_client_alone_never_waits() {
+    fn single_client_never_waits() {
         let (mut group_commit, began) = (GroupCommit::default(), Instant::now());
         for ms in 0..100 {
             group_commit.record(1, SYNC, 0);
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_in_vain_become_rarer() {
+    fn timed_out_waits_back_off_exponentially() {
         let (mut group_commit, began) = (GroupCommit::default(), Instant::now());
         let mut pauses = Vec::new();
         let mut since = 0;
@@ -145,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_again_is_waited_for_again() {
+    fn successful_wait_resets_backoff() {
         let (mut group_commit, began) = (GroupCommit::default(), Instant::now());
         for without in [32, 32, 32] {
             group_commit.record(2, SYNC, 0);
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn patience_is_bounded_both_ways() {
+    fn wait_timeout_is_clamped() {
         let began = Instant::now();
         for (sync, wait) in [
             (Duration::ZERO, MIN_WAIT),

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use lally_ports::{LogError, LogRecord, SyncTimes};
 use tokio::sync::oneshot;
 
-use crate::adapters::file_aof::files::reserve::Reserve;
-use crate::adapters::file_aof::files::watermarks::Watermarks;
-use crate::ports::{LogError, LogRecord, SyncTimes};
+use crate::files::reserve::Reserve;
+use crate::files::watermarks::Watermarks;
 
-use super::batch::{Batch, ResultReceiver, ResultSender};
+use super::batch::{AppendBatch, ResultReceiver, ResultSender};
 use super::group_commit::GroupCommit;
 use super::rotation::{OpenSegment, Rotation, SEGMENT_BYTES, SegmentStart};
 
@@ -37,7 +37,7 @@ const THREAD_WRITES_FOR_MAX: Duration = Duration::from_secs(1);
 
 /// A batch to write, and the file for it.
 pub(crate) struct BatchWrite {
-    pub(crate) batch: Box<Batch>,
+    pub(crate) batch: Box<AppendBatch>,
     pub(crate) segment: Arc<OpenSegment>,
 }
 
@@ -51,11 +51,11 @@ pub(crate) enum Task {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WriterThread {
-    /// It is idle and must be woken.
+    /// The thread is idle and must be woken.
     Idle,
-    /// It waits for the device, so it cannot write.
+    /// The thread is blocked on a sync, so it cannot write.
     BlockedOnDisk,
-    /// It is busy with anything else.
+    /// The thread is busy with other work.
     Busy,
 }
 
@@ -74,28 +74,28 @@ pub(crate) struct QueueLimits {
 
 /// The queue, and the end of the file.
 pub(crate) struct State {
-    /// Boxed, because batches are moved with every append.
-    pending: Box<Batch>,
+    /// The batch that collects new appends. Boxed, because batches are moved with every append.
+    pending: Box<AppendBatch>,
     /// An empty batch with its buffers, for reuse.
-    spare: Option<Box<Batch>>,
-    /// Bytes of the batch that is being written. `None` if nobody is writing.
+    spare: Option<Box<AppendBatch>>,
+    /// Bytes of the batch that is being written. `None` if no write is in progress.
     writing: Option<usize>,
     next_sequence: u64,
     /// The current file.
     pub(crate) segment: Arc<OpenSegment>,
     /// Set while the log switches to the next file.
     pub(crate) rotation: Option<Rotation>,
-    /// The length at which the current file ends.
+    /// The file length at which the log rotates to the next segment.
     pub(crate) rotate_at: u64,
-    /// The highest clock bound and horizon in all files.
+    /// The highest clock bound and GC watermark in all files.
     pub(crate) marks: Watermarks,
-    /// The reserved disk space behind the end of the file.
+    /// The disk space that is reserved past the end of the file.
     pub(crate) reserve: Reserve,
     /// The length of the file up to the end of the last complete batch.
     pub(crate) valid_bytes: u64,
     /// When the oldest unsynced data was written. Data that a running sync covers does not count.
     pub(crate) unsynced_since: Option<Instant>,
-    /// With `everysec`: the length of that data.
+    /// With `everysec`: the number of unsynced bytes that no running sync covers.
     pub(crate) unsynced_bytes: usize,
     /// When the oldest data was written that the running sync covers.
     syncing_since: Option<Instant>,
@@ -104,12 +104,12 @@ pub(crate) struct State {
     awaiting_running_sync: Vec<ResultSender>,
     /// How long writing each batch took.
     pub(crate) writes: SyncTimes,
-    /// Until then, only the thread writes.
+    /// Set after a slow write: until this time, only the writer thread writes.
     pub(crate) slow_until: Option<Instant>,
     /// How long the next batch waits for more appends, with the policy `always`.
     pub(crate) group_commit: GroupCommit,
     /// Whether a caller waits for space in the queue.
-    pub(crate) room_is_wanted: bool,
+    pub(crate) has_space_waiters: bool,
     /// What the thread is doing.
     pub(crate) thread: WriterThread,
     /// When the thread checks the file next.
@@ -142,7 +142,7 @@ impl State {
             writes: SyncTimes::default(),
             slow_until: None,
             group_commit: GroupCommit::default(),
-            room_is_wanted: false,
+            has_space_waiters: false,
             thread: WriterThread::Busy,
             next_disk_check: Instant::now() + CHECK_INTERVAL,
             sync_is_planned: false,
@@ -155,9 +155,9 @@ impl State {
         self.pending.add(records, done);
     }
 
-    /// Takes the next batch to write it. Nobody else writes until it is [put back](Self::put_back).
+    /// Takes the next batch for writing. No other write starts until it is [put back](Self::put_back).
     pub(crate) fn take(&mut self) -> BatchWrite {
-        // Also if the batch was still waiting. Otherwise the next one would wait instead.
+        // Ends the group commit wait even if it was still running. Otherwise the next batch would inherit it.
         self.group_commit.end();
         let next = self.spare.take().unwrap_or_default();
         let mut batch = std::mem::replace(&mut self.pending, next);
@@ -171,7 +171,7 @@ impl State {
     }
 
     /// Notes that a batch is in the file.
-    pub(crate) fn record_written(&mut self, batch: &Batch) {
+    pub(crate) fn record_written(&mut self, batch: &AppendBatch) {
         self.valid_bytes += batch.records.bytes() as u64;
         self.next_sequence += batch.records.count() as u64;
         self.marks.raise_to(batch.marks);
@@ -188,7 +188,7 @@ impl State {
     }
 
     /// Ends the writing of a batch, whether it succeeded or not. Returns the callers to notify.
-    pub(crate) fn put_back(&mut self, mut batch: Box<Batch>) -> Vec<ResultSender> {
+    pub(crate) fn put_back(&mut self, mut batch: Box<AppendBatch>) -> Vec<ResultSender> {
         self.writing = None;
         let waiting = batch.empty();
         if batch.records.capacity() <= KEPT_BUFFER_BYTES {
@@ -198,7 +198,7 @@ impl State {
     }
 
     /// Ends the writing of a batch whose callers, including the one that wrote it, must wait for the next sync.
-    pub(crate) fn put_back_until_synced(&mut self, batch: Box<Batch>) -> ResultReceiver {
+    pub(crate) fn put_back_until_synced(&mut self, batch: Box<AppendBatch>) -> ResultReceiver {
         let (done, pending) = oneshot::channel();
         let mut waiting = self.put_back(batch);
         self.awaiting_next_sync.append(&mut waiting);
@@ -302,7 +302,7 @@ impl State {
     }
 
     /// Delays the next rotation after a failed one, so that it is not tried again with every write.
-    pub(crate) fn put_rotation_off(&mut self) {
+    pub(crate) fn postpone_rotation(&mut self) {
         self.rotate_at = self.valid_bytes + SEGMENT_BYTES / 4;
     }
 
@@ -312,7 +312,7 @@ impl State {
         self.rotation.take()
     }
 
-    /// Whether the thread has something to do other than writing.
+    /// Whether the writer thread has work other than writing a batch.
     pub(crate) fn has_other_work(&self) -> bool {
         self.sync_is_urgent() || self.rotation_needs_thread() || self.is_over()
     }
@@ -331,12 +331,12 @@ impl State {
         self.pending.records.bytes()
     }
 
-    /// Whether nothing is queued and nobody writes.
+    /// Whether the queue is empty and no write is in progress.
     pub(crate) const fn is_idle(&self) -> bool {
         self.writing.is_none() && self.pending.is_empty()
     }
 
-    /// Whether something is queued and nobody writes.
+    /// Whether appends are queued and no write is in progress.
     pub(crate) const fn has_work(&self) -> bool {
         self.writing.is_none() && !self.pending.is_empty()
     }
@@ -350,11 +350,11 @@ impl State {
 
     /// Whether more appends may arrive.
     const fn takes_more(&self) -> bool {
-        self.ended.is_none() && !self.room_is_wanted
+        self.ended.is_none() && !self.has_space_waiters
     }
 
-    /// Notes that a batch was synced and is about to be answered.
-    pub(crate) fn record_synced(&mut self, batch: &Batch, took: Duration) {
+    /// Records that a batch was synced and is about to be acknowledged.
+    pub(crate) fn record_synced(&mut self, batch: &AppendBatch, took: Duration) {
         self.group_commit.record(batch.records.count(), took, self.pending.records.count());
     }
 
@@ -371,13 +371,12 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
-
     use super::*;
-    use crate::adapters::file_aof::append::batch::tell;
-    use crate::adapters::file_aof::append::rotation::Position;
-    use crate::adapters::file_aof::files::disk::Disk;
-    use crate::domain::Timestamp;
+    use crate::append::batch::tell;
+    use crate::append::rotation::Position;
+    use crate::files::disk::Disk;
+    use futures_util::FutureExt;
+    use lally_domain::Timestamp;
 
     struct NoDisk;
 
@@ -406,29 +405,29 @@ mod tests {
         SegmentStart { segment, position, reserve: Reserve::new(0, None) }
     }
 
-    fn told(pending: &mut ResultReceiver) -> bool {
+    fn is_answered(pending: &mut ResultReceiver) -> bool {
         pending.now_or_never().is_some()
     }
 
     /// The wait can end with a later sync, with the next file, or with the end of the log.
     #[test]
-    fn who_waits_for_a_sync_is_told_by_one_that_begins_later_by_the_next_file_and_by_the_end() {
+    fn sync_waiters_are_woken_by_later_sync_rotation_or_close() {
         let mut state = State::new(begun(1), Watermarks::default());
         let mut first = state.put_back_until_synced(Box::default());
         state.begin_sync();
         let mut second = state.put_back_until_synced(Box::default());
         tell(state.end_sync(), &Ok(()));
-        assert!(told(&mut first) && !told(&mut second) && state.sync_is_urgent());
+        assert!(is_answered(&mut first) && !is_answered(&mut second) && state.sync_is_urgent());
         tell(state.enter(begun(2)), &Ok(()));
-        assert!(told(&mut second) && !state.sync_is_urgent());
+        assert!(is_answered(&mut second) && !state.sync_is_urgent());
         let mut third = state.put_back_until_synced(Box::default());
         state.begin_sync();
         let mut fourth = state.put_back_until_synced(Box::default());
         tell(state.give_up(), &Err(LogError::Closed));
-        assert!(told(&mut third) && told(&mut fourth));
+        assert!(is_answered(&mut third) && is_answered(&mut fourth));
     }
 
-    /// One append is queued, after two were answered together.
+    /// A state with one queued append, after two appends were acknowledged together.
     fn after_two_were_answered() -> State {
         let mut state = State::new(begun(1), Watermarks::default());
         let record = [LogRecord::ClockBound(Timestamp::from_nanos(1))];
@@ -450,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_waits_for_those_just_answered_unless_no_more_can_come() {
+    fn batch_waits_for_more_unless_log_is_closed_or_queue_is_full() {
         let mut state = after_two_were_answered();
         assert!(matches!(state.next(None), Next::Wait(_)));
         assert!(!state.has_work_for_thread());
@@ -464,19 +463,19 @@ mod tests {
 
         let mut state = after_two_were_answered();
         assert!(matches!(state.next(None), Next::Wait(_)));
-        state.room_is_wanted = true;
+        state.has_space_waiters = true;
         assert!(is_written_now(&mut state));
     }
 
     #[test]
-    fn a_batch_that_is_written_before_all_have_come_leaves_nobody_waiting_in_its_place() {
+    fn batch_written_early_does_not_delay_next_batch() {
         let mut state = after_two_were_answered();
         assert!(matches!(state.next(None), Next::Wait(_)));
-        state.room_is_wanted = true;
+        state.has_space_waiters = true;
         let Next::Do(Task::Write(writing)) = state.next(None) else { panic!("it waits") };
         // It was not synced, for example because the disk is full.
         state.put_back(writing.batch);
-        state.room_is_wanted = false;
+        state.has_space_waiters = false;
         state.queue(&[LogRecord::ClockBound(Timestamp::from_nanos(2))], None);
         assert!(state.has_work_for_thread());
     }

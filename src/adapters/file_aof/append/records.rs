@@ -1,4 +1,4 @@
-//! `Records`: encoded records on their way into a file.
+//! `Records`: encoded records that are waiting to be written to a file.
 //!
 //! Large values are not copied. The store keeps them in memory anyway, and the system writes them from there. Small
 //! ones are copied into one buffer, which costs less than one more buffer for the system to gather.
@@ -6,12 +6,11 @@
 use std::io::{self, IoSlice};
 use std::ops::Range;
 
-use crate::adapters::file_aof::files::disk::Disk;
-use crate::adapters::file_aof::files::format::{
-    encode_around, encode_unnumbered, number, set_continues,
-};
-use crate::domain::Value;
-use crate::ports::LogRecord;
+use lally_domain::Value;
+use lally_ports::LogRecord;
+
+use crate::files::disk::Disk;
+use crate::files::format::{encode_around, encode_unnumbered, number, set_continues};
 
 /// Values of at least this length are not copied.
 const SHARED_FROM_BYTES: usize = 16 * 1_024;
@@ -90,7 +89,7 @@ impl Records {
         *self = kept;
     }
 
-    /// Appends the records to a file. Then drops the shared values, since here nobody waits while memory is freed.
+    /// Appends the records to a file. Then drops the shared values, since freeing them here blocks no other thread.
     /// After an error, any part of the bytes may have been written.
     pub(crate) fn append_to(&mut self, disk: &dyn Disk) -> io::Result<()> {
         if self.shared.is_empty() {
@@ -120,12 +119,11 @@ impl Records {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use crate::files::format::encode;
+    use lally_domain::{Entry, Key, KeyedEntry, NodeId, Timestamp, Version};
     use std::fs::File;
     use std::io::{Read, Seek};
-
-    use super::*;
-    use crate::adapters::file_aof::files::format::encode;
-    use crate::domain::{Entry, Key, KeyedEntry, NodeId, Timestamp, Version};
 
     const SALT: u64 = 5;
 
@@ -166,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn shared_values_make_no_difference_in_the_file() {
+    fn shared_and_copied_values_produce_same_bytes() {
         let sizes = [0, 1, SHARED_FROM_BYTES - 1, SHARED_FROM_BYTES, 1 << 20];
         for (first, second) in sizes.iter().flat_map(|a| sizes.iter().map(move |b| (*a, *b))) {
             let all = [write(first), bound(9), write(second), write(first)];
@@ -180,9 +178,9 @@ mod tests {
         }
     }
 
-    /// More buffers than the system accepts in one call.
+    /// Uses more buffers than the system accepts in one vectored write.
     #[test]
-    fn many_shared_values_are_written_whole() {
+    fn many_shared_values_are_written_completely() {
         let all: Vec<_> = (0..1_500).map(|_| write(SHARED_FROM_BYTES)).collect();
         let mut records = of(&all);
         records.number(1, SALT);
@@ -190,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn kept_records_are_written_as_if_the_others_had_never_been_added() {
+    fn dropped_records_leave_no_gaps() {
         let all = [bound(1), write(1 << 20), bound(2), bound(3), write(5), bound(4)];
         let mut records = of(&all);
         records.keep([0..1, 2..4, 5..6].into_iter());

@@ -10,14 +10,14 @@
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 
+use lally_domain::NodeId;
+use lally_ports::LogError;
 use tokio::sync::oneshot;
 
-use crate::adapters::file_aof::files::disk::{Disk, allocate, allocate_some, file_system_bytes};
-use crate::adapters::file_aof::files::files::{CreateError, FileHeader, FileKind, create, failed};
-use crate::adapters::file_aof::files::reserve::{AllocationRequest, AllocationResult, Reserve};
-use crate::adapters::file_aof::files::watermarks::Watermarks;
-use crate::domain::NodeId;
-use crate::ports::LogError;
+use crate::files::disk::{Disk, allocate, allocate_some, file_system_bytes};
+use crate::files::files::{CreateError, FileHeader, FileKind, create, failed};
+use crate::files::reserve::{AllocationRequest, AllocationResult, Reserve};
+use crate::files::watermarks::Watermarks;
 
 /// A segment ends at this length. It is large enough that the syncs of a rotation do not matter, and small enough to
 /// copy.
@@ -26,7 +26,7 @@ pub(crate) const SEGMENT_BYTES: u64 = 256 << 20;
 /// The segment that is being written.
 pub(crate) struct OpenSegment {
     pub(crate) number: u64,
-    /// For messages.
+    /// The path of the file, for log and error messages.
     pub(crate) path: PathBuf,
     pub(crate) disk: Box<dyn Disk>,
     /// Included in the checksum of every record.
@@ -50,7 +50,7 @@ pub(crate) struct SegmentStart {
 /// The files before the current one.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PreviousSegments {
-    /// Their length.
+    /// The total length of these files.
     pub(crate) bytes: u64,
     pub(crate) marks: Watermarks,
 }
@@ -60,9 +60,9 @@ pub(crate) struct PreviousSegments {
 pub(crate) struct NextSegment {
     /// The number of the new segment.
     pub(crate) number: u64,
-    /// The sequence of its first record.
+    /// The sequence number of the new segment's first record.
     pub(crate) first_sequence: u64,
-    /// The length of all files before it.
+    /// The total length of all files before the new segment.
     pub(crate) older_bytes: u64,
 }
 

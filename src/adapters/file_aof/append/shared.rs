@@ -6,25 +6,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use lally_ports::LogError;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
-use super::fsync_policy::{FsyncPolicy, SyncSchedule};
-use crate::adapters::file_aof::files::disk::{allocate, is_full};
-use crate::adapters::file_aof::files::files::CreateError;
-use crate::adapters::file_aof::files::reserve::AllocationRequest;
-use crate::ports::LogError;
+use crate::files::disk::{allocate, is_full};
+use crate::files::files::CreateError;
+use crate::files::reserve::AllocationRequest;
 
-use super::batch::{Batch, ResultReceiver, tell};
+use super::batch::{AppendBatch, ResultReceiver, tell};
+use super::fsync_policy::{FsyncPolicy, SyncSchedule};
 use super::queue::{BatchWrite, Next, State, Task, WriterThread};
 use super::rotation::{NextSegment, OpenSegment, PreviousSegments, SegmentStart, Segments};
 use super::syncer::Syncer;
 
 /// Callers write batches up to this size themselves. Copying more takes many times as long as waking the thread.
-pub(crate) const WRITTEN_HERE_BYTES: usize = 128 * 1_024;
+pub(crate) const MAX_INLINE_WRITE_BYTES: usize = 128 * 1_024;
 
 /// How many batches a caller writes for others, after its own, before the thread takes over.
-const WRITTEN_FOR_OTHERS: usize = 16;
+const MAX_EXTRA_INLINE_BATCHES: usize = 16;
 
 pub(crate) struct Shared {
     segments: Box<dyn Segments>,
@@ -38,11 +38,11 @@ pub(crate) struct Shared {
     pub(crate) syncer: Syncer,
     /// Length of the current file.
     pub(crate) bytes: AtomicU64,
-    /// Length of all files before it.
+    /// Total length of all files before the current one.
     pub(crate) older_bytes: AtomicU64,
     pub(crate) appended: AtomicU64,
     /// Whether the current fsync lag has been logged.
-    lag_is_told: AtomicBool,
+    lag_is_logged: AtomicBool,
 }
 
 impl Shared {
@@ -63,7 +63,7 @@ impl Shared {
             failed: watch::Sender::new(None),
             syncer: Syncer::default(),
             appended: AtomicU64::new(0),
-            lag_is_told: AtomicBool::new(false),
+            lag_is_logged: AtomicBool::new(false),
         }
     }
 
@@ -73,7 +73,7 @@ impl Shared {
 
     /// Whether a caller may write instead of the thread. While the thread waits for the device, callers write even if
     /// the disk is slow, since they would have to wait for the thread otherwise.
-    pub(crate) fn may_write_here(&self, state: &State) -> bool {
+    pub(crate) fn may_write_inline(&self, state: &State) -> bool {
         let is_slow = || state.slow_until.is_some_and(|until| Instant::now() < until);
         self.schedule.policy != FsyncPolicy::Always
             && state.rotation.is_none()
@@ -88,22 +88,22 @@ impl Shared {
 
     /// Logs once that syncs are too slow.
     pub(crate) fn warn_fsync_lag(&self) {
-        if !self.lag_is_told.swap(true, Ordering::Relaxed) {
+        if !self.lag_is_logged.swap(true, Ordering::Relaxed) {
             tracing::warn!("fsync is too slow; refusing writes until it catches up");
         }
     }
 
     /// Writes a batch, and then small batches that were queued meanwhile. Returns the result of the first one.
-    pub(crate) fn write_here(
+    pub(crate) fn write_inline(
         &self,
         writing: BatchWrite,
         began: Instant,
     ) -> Result<Option<ResultReceiver>, LogError> {
         let outcome = self.write(writing, began);
-        for _ in 0..WRITTEN_FOR_OTHERS {
+        for _ in 0..MAX_EXTRA_INLINE_BATCHES {
             let mut state = self.state();
-            let is_small = state.pending_bytes() <= WRITTEN_HERE_BYTES;
-            if !state.has_work() || !is_small || !self.may_write_here(&state) {
+            let is_small = state.pending_bytes() <= MAX_INLINE_WRITE_BYTES;
+            if !state.has_work() || !is_small || !self.may_write_inline(&state) {
                 self.wake_thread(state);
                 return outcome;
             }
@@ -136,11 +136,11 @@ impl Shared {
                 // The callers have been notified.
                 Task::Write(writing) => drop(self.write(writing, Instant::now())),
                 Task::Rotate => self.rotate(),
-                Task::Sync => self.sync_and_tell(),
+                Task::Sync => self.sync_and_notify(),
                 Task::CheckDisk => self.check_disk(),
                 Task::End => {
                     if self.state().begin_sync() && self.failed.borrow().is_none() {
-                        self.sync_and_tell();
+                        self.sync_and_notify();
                     }
                     if self.failed.borrow().is_none() {
                         self.check_disk();
@@ -213,14 +213,14 @@ impl Shared {
         outcome.map(|()| None)
     }
 
-    /// Ends the segment and begins the next one. Nobody else writes during that time.
+    /// Ends the segment and begins the next one. No writes happen during that time.
     fn rotate(&self) {
         let _guard = FailOnPanic(self);
         let synced = self.sync().map_err(CreateError::NotSynced);
         let outcome = match synced.and_then(|_| self.begin_next()) {
             Ok(switched) => Ok(switched),
             Err(CreateError::NotCreated(error)) => {
-                self.state().put_rotation_off();
+                self.state().postpone_rotation();
                 tracing::warn!(%error, "log rotation failed; continuing in the current segment");
                 Err(error)
             }
@@ -261,7 +261,7 @@ impl Shared {
     fn note_written(
         &self,
         state: &mut State,
-        batch: &Batch,
+        batch: &AppendBatch,
         began: Instant,
         written: Instant,
     ) -> Result<(), LogError> {
@@ -293,7 +293,7 @@ impl Shared {
     }
 
     /// Truncates what a failed write has left in the file.
-    fn undo(&self, batch: Box<Batch>, segment: &OpenSegment, error: &io::Error) -> LogError {
+    fn undo(&self, batch: Box<AppendBatch>, segment: &OpenSegment, error: &io::Error) -> LogError {
         let valid_bytes = self.state().valid_bytes;
         let undone = segment.disk.truncate(valid_bytes);
         if is_full(error) && undone.is_ok() {
@@ -310,19 +310,19 @@ impl Shared {
         self.fail_with(batch, failed)
     }
 
-    /// Ends the log because of a failed batch. The log must fail first, or the next write would go behind the
-    /// incomplete batch.
-    fn fail_with(&self, batch: Box<Batch>, error: LogError) -> LogError {
+    /// Fails the log because a batch failed. The log must fail before the batch is put back, or the next write would
+    /// follow the incomplete batch.
+    fn fail_with(&self, batch: Box<AppendBatch>, error: LogError) -> LogError {
         self.fail(&error);
         self.put_back(self.state(), batch, &Err(error.clone()));
         error
     }
 
-    /// Ends the writing of a batch and tells its callers the result.
+    /// Finishes the write of a batch and sends the result to its callers.
     pub(crate) fn put_back(
         &self,
         mut state: MutexGuard<'_, State>,
-        batch: Box<Batch>,
+        batch: Box<AppendBatch>,
         outcome: &Result<(), LogError>,
     ) {
         let waiting = state.put_back(batch);
@@ -332,7 +332,7 @@ impl Shared {
 
     /// Wakes callers that wait for space in the queue.
     fn make_room(&self, mut state: MutexGuard<'_, State>) {
-        let is_wanted = std::mem::take(&mut state.room_is_wanted);
+        let is_wanted = std::mem::take(&mut state.has_space_waiters);
         drop(state);
         if is_wanted {
             self.room.notify_waiters();
@@ -358,13 +358,13 @@ impl Shared {
     }
 
     /// Syncs, and notifies the callers that wait for it.
-    fn sync_and_tell(&self) {
+    fn sync_and_notify(&self) {
         if let Err(error) = self.sync() {
             return self.fail(&error);
         }
         let synced = self.state().end_sync();
         tell(synced, &Ok(()));
-        if self.lag_is_told.swap(false, Ordering::Relaxed) {
+        if self.lag_is_logged.swap(false, Ordering::Relaxed) {
             tracing::info!("fsync has caught up; accepting writes");
         }
     }
@@ -383,17 +383,17 @@ impl Shared {
         self.syncer.force(&segment, bytes)
     }
 
-    /// What the writer's thread checks every second, even if nobody writes.
+    /// The checks that the writer thread runs every second, even if there are no writes.
     ///
     /// - Whether the log is still at its path. A file that was deleted, moved away or unmounted still accepts appends,
     ///   but the next start does not find them. Appends to a volume that turned read-only may never reach the disk. In
     ///   both cases the log fails, and the node ends.
-    /// - Whether the disk has space for the next writes. So a full disk is noticed, and the end of that too, without a
-    ///   write.
+    /// - Whether the disk has space for the next writes. So the node notices without a write when the disk fills up
+    ///   and when it has space again.
     pub(crate) fn check_disk(&self) {
         let segment = Arc::clone(&self.state().segment);
         match segment.disk.check_still_at_path(&segment.path) {
-            Ok(()) => self.ask_for_space(),
+            Ok(()) => self.allocate_if_idle(),
             Err(error) => self.fail(&LogError::Failed(format!(
                 "{}: deleted, moved or made read-only while in use: {error}; check the file and its volume, then restart the node",
                 segment.path.display()
@@ -401,10 +401,10 @@ impl Shared {
         }
     }
 
-    /// Does nothing if somebody is writing.
-    fn ask_for_space(&self) {
+    /// Allocates disk space for the next writes. Does nothing if a write is queued or in progress.
+    fn allocate_if_idle(&self) {
         let mut state = self.state();
-        let ahead = state.reserve.ahead_of_next(state.valid_bytes);
+        let ahead = state.reserve.idle_allocation(state.valid_bytes);
         if let (Some(ahead), true) = (ahead, state.is_idle()) {
             let writing = state.take();
             drop(state);

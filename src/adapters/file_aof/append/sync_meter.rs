@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::ports::SyncTimes;
+use lally_ports::SyncTimes;
 
 #[derive(Debug, Default)]
 pub(crate) struct SyncMeter {
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sync_counts_where_its_time_belongs() {
+    fn sync_is_counted_in_bucket_of_its_duration() {
         let meter = SyncMeter::default();
         let [first, .., last] = SyncTimes::BOUNDS;
         for took in [Duration::ZERO, first, first + Duration::from_nanos(1), last, last * 2] {

@@ -1,17 +1,17 @@
 //! `Syncer`: syncs the file to disk, one sync at a time.
 //!
-//! After a failed sync there is no other. The kernel reports an error only once, and the next sync would seem to
-//! succeed.
+//! No sync is attempted after one has failed. The kernel reports an error only once, and the next sync would seem
+//! to succeed.
 //!
 //! After a large sync, the data is dropped from the page cache. Only a backup reads it before the next start. And
 //! large values are then copied into pages that were used a moment ago, not into new ones each time.
 
 use std::time::{Duration, Instant};
 
+use lally_ports::LogError;
 use parking_lot::Mutex;
 
-use crate::adapters::file_aof::files::files::sync_failed;
-use crate::ports::LogError;
+use crate::files::files::sync_failed;
 
 use super::rotation::OpenSegment;
 use super::sync_meter::SyncMeter;
@@ -22,12 +22,12 @@ const PAGE_CACHE_DROP_BYTES: u64 = 16 << 20;
 
 #[derive(Default)]
 pub(crate) struct Syncer {
-    done: Mutex<Done>,
+    done: Mutex<SyncResult>,
     pub(crate) syncs: SyncMeter,
 }
 
 #[derive(Default)]
-struct Done {
+struct SyncResult {
     /// The error of the first failed sync.
     failure: Option<LogError>,
     /// The segment of the last sync, and how far it was synced.
@@ -64,20 +64,19 @@ impl Syncer {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use crate::files::disk::Disk;
     use std::io;
     use std::sync::Arc;
 
-    use super::*;
-    use crate::adapters::file_aof::files::disk::Disk;
-
-    /// Records the calls.
+    /// A fake disk that records the calls to sync and to drop the page cache.
     #[derive(Default)]
-    struct Noting {
+    struct RecordingDisk {
         fails: bool,
         asked: Mutex<Vec<(u64, u64)>>,
     }
 
-    impl Disk for Arc<Noting> {
+    impl Disk for Arc<RecordingDisk> {
         fn append(&self, _: &[u8]) -> io::Result<()> {
             Ok(())
         }
@@ -100,13 +99,13 @@ mod tests {
         }
     }
 
-    fn segment(number: u64, disk: &Arc<Noting>) -> OpenSegment {
+    fn segment(number: u64, disk: &Arc<RecordingDisk>) -> OpenSegment {
         OpenSegment { number, path: "7.log".into(), disk: Box::new(Arc::clone(disk)), salt: 7 }
     }
 
     #[test]
-    fn much_that_is_synced_at_once_is_let_go_of_and_not_before() {
-        let (disk, forcing) = (Arc::new(Noting::default()), Syncer::default());
+    fn page_cache_is_dropped_only_after_large_sync() {
+        let (disk, forcing) = (Arc::new(RecordingDisk::default()), Syncer::default());
         for (number, bytes) in [
             (1, 10),
             (1, PAGE_CACHE_DROP_BYTES + 9),
@@ -131,9 +130,11 @@ mod tests {
     }
 
     #[test]
-    fn after_a_sync_that_failed_none_is_tried_and_nothing_is_let_go_of() {
-        let (disk, forcing) =
-            (Arc::new(Noting { fails: true, ..Noting::default() }), Syncer::default());
+    fn failed_sync_is_not_retried_and_keeps_page_cache() {
+        let (disk, forcing) = (
+            Arc::new(RecordingDisk { fails: true, ..RecordingDisk::default() }),
+            Syncer::default(),
+        );
         let first = forcing.force(&segment(1, &disk), PAGE_CACHE_DROP_BYTES).unwrap_err();
         let second = forcing.force(&segment(2, &disk), PAGE_CACHE_DROP_BYTES).unwrap_err();
         assert_eq!(first, second);

@@ -1,6 +1,6 @@
-//! `Writer`: who writes to the file, and when it is synced to disk.
+//! `Writer`: decides which thread writes to the file, and when it is synced to disk.
 //!
-//! Callers encode their appends straight into one pending buffer. If nobody is writing, the caller writes the buffer
+//! Callers encode their appends straight into one pending buffer. If no write is in progress, the caller writes the buffer
 //! itself, because a write into the page cache takes less time than waking a thread. Appends that arrive meanwhile go
 //! out with the next write (group commit), so batches grow with the load.
 //!
@@ -23,17 +23,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use lally_ports::{LogError, LogRecord, LogStats};
 use tokio::sync::oneshot;
 
-use super::fsync_policy::{FsyncPolicy, SyncSchedule};
-use crate::adapters::file_aof::files::format::max_encoded_bytes;
-use crate::adapters::file_aof::files::watermarks::Watermarks;
-use crate::ports::{LogError, LogRecord, LogStats};
+use crate::files::format::max_encoded_bytes;
+use crate::files::watermarks::Watermarks;
 
 use super::batch::ResultReceiver;
+use super::fsync_policy::{FsyncPolicy, SyncSchedule};
 use super::queue::{QueueLimits, WriterThread};
 use super::rotation::{NextSegment, PreviousSegments, SegmentStart, Segments};
-use super::shared::{Shared, WRITTEN_HERE_BYTES};
+use super::shared::{MAX_INLINE_WRITE_BYTES, Shared};
 
 pub(crate) struct Writer {
     shared: Arc<Shared>,
@@ -45,15 +45,15 @@ pub(crate) struct Writer {
 pub(crate) struct WrittenTo {
     /// The number of the current segment.
     pub(crate) number: u64,
-    /// Its length up to the end of the last complete record.
+    /// The length of that segment up to the end of its last complete record.
     pub(crate) bytes: u64,
 }
 
 /// What happened to an append that was accepted.
 enum AppendOutcome {
-    /// It was written, with this result.
+    /// The append was written, with this result.
     Written(Result<(), LogError>),
-    /// It will be written or synced later.
+    /// The append will be written or synced later.
     Queued(ResultReceiver),
 }
 
@@ -94,21 +94,21 @@ impl Writer {
     fn ask_for_rotation(
         &self,
     ) -> Result<oneshot::Receiver<Result<NextSegment, LogError>>, LogError> {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let mut state = self.shared.state();
         if let Some(ended) = &state.ended {
             return Err(ended.clone());
         }
-        state.rotation.get_or_insert_default().waiting.push(tell);
+        state.rotation.get_or_insert_default().waiting.push(sender);
         self.shared.wake_thread(state);
-        Ok(told)
+        Ok(receiver)
     }
 
     pub(crate) const fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 
-    /// The highest clock bound and horizon so far.
+    /// The highest clock bound and GC watermark so far.
     pub(crate) fn marks(&self) -> Watermarks {
         self.shared.state().marks
     }
@@ -129,7 +129,7 @@ impl Writer {
     pub(crate) fn close(&self) {
         let mut state = self.shared.state();
         state.ended.get_or_insert(LogError::Closed);
-        // Nobody needs the next segment any more.
+        // The next segment is no longer needed.
         state.rotation = None;
         self.shared.wake_thread(state);
     }
@@ -187,8 +187,8 @@ impl Writer {
         }
     }
 
-    /// Queues records, and writes them if nobody else is writing. `None` if the queue is full. An append that is
-    /// larger than the queue is accepted when the queue is empty.
+    /// Queues records, and writes them if no other write is in progress. `None` if the queue is full. An append that
+    /// is larger than the queue is accepted when the queue is empty.
     fn try_append(&self, records: &[LogRecord]) -> Result<Option<AppendOutcome>, LogError> {
         let needed: usize = records.iter().map(max_encoded_bytes).sum();
         let mut state = self.shared.state();
@@ -205,15 +205,18 @@ impl Writer {
             return Err(LogError::DurabilityLag);
         }
         if state.queued_bytes() > 0 && state.queued_bytes() + needed > self.limits.bytes {
-            state.room_is_wanted = true;
+            state.has_space_waiters = true;
             self.shared.wake_thread(state);
             return Ok(None);
         }
-        if state.is_idle() && needed <= WRITTEN_HERE_BYTES && self.shared.may_write_here(&state) {
+        if state.is_idle()
+            && needed <= MAX_INLINE_WRITE_BYTES
+            && self.shared.may_write_inline(&state)
+        {
             state.queue(records, None);
             let writing = state.take();
             drop(state);
-            return Ok(Some(match self.shared.write_here(writing, now) {
+            return Ok(Some(match self.shared.write_inline(writing, now) {
                 Ok(Some(pending)) => AppendOutcome::Queued(pending),
                 Ok(None) => AppendOutcome::Written(Ok(())),
                 Err(error) => AppendOutcome::Written(Err(error)),
@@ -221,17 +224,17 @@ impl Writer {
         }
         let (done, waiting) = oneshot::channel();
         state.queue(records, Some(done));
-        let is_small = state.pending_bytes() <= WRITTEN_HERE_BYTES;
+        let is_small = state.pending_bytes() <= MAX_INLINE_WRITE_BYTES;
         if state.thread == WriterThread::BlockedOnDisk
             && is_small
-            && self.shared.may_write_here(&state)
+            && self.shared.may_write_inline(&state)
         {
             // Writes what was left for the thread, so that it does not wait for the device.
             let batch = state.has_work().then(|| state.take());
             drop(state);
             if let Some(batch) = batch {
                 // All callers are notified, including this one.
-                drop(self.shared.write_here(batch, now));
+                drop(self.shared.write_inline(batch, now));
             }
         } else {
             self.shared.wake_thread(state);
@@ -242,22 +245,20 @@ impl Writer {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use crate::append::queue::{SLOW_WRITE, SYNC_AFTER_BYTES};
+    use crate::append::rotation::{OpenSegment, Position};
+    use crate::files::disk::Disk;
+    use crate::files::files::CreateError;
+    use crate::files::format::encode;
+    use crate::files::reserve::Reserve;
+    use futures_util::FutureExt;
+    use lally_domain::{Entry, Key, KeyedEntry, NodeId, Timestamp, Value, Version};
     use parking_lot::Mutex;
     use std::io;
     use std::task::{Context, Wake};
 
-    use futures_util::FutureExt;
-
-    use super::*;
-    use crate::adapters::file_aof::append::queue::{SLOW_WRITE, SYNC_AFTER_BYTES};
-    use crate::adapters::file_aof::append::rotation::{OpenSegment, Position};
-    use crate::adapters::file_aof::files::disk::Disk;
-    use crate::adapters::file_aof::files::files::CreateError;
-    use crate::adapters::file_aof::files::format::encode;
-    use crate::adapters::file_aof::files::reserve::Reserve;
-    use crate::domain::{Entry, Key, KeyedEntry, NodeId, Timestamp, Value, Version};
-
-    /// A file in memory that can be told to fail.
+    /// A file in memory that can be made to fail.
     #[derive(Default)]
     struct Faulty {
         bytes: Vec<u8>,
@@ -268,7 +269,7 @@ mod tests {
         /// Each sync waits for a token.
         sync_gate: Option<std::sync::mpsc::Receiver<()>>,
         syncs_begun: usize,
-        /// The size of the disk in bytes. `None` means that it has no end and does not support allocation.
+        /// The size of the disk in bytes. `None` means that it is unlimited and does not support allocation.
         size: Option<usize>,
         allocated: usize,
         allocations: usize,
@@ -342,7 +343,7 @@ mod tests {
         }
     }
 
-    /// Creates segments, after a number of failures.
+    /// A segment factory that fails a given number of times before it succeeds.
     #[derive(Default, Clone)]
     struct Next {
         disks: Arc<Mutex<Vec<Arc<Mutex<Faulty>>>>>,
@@ -420,7 +421,7 @@ mod tests {
 
     /// The first two records, as one append.
     fn encoded_pair() -> Vec<u8> {
-        use crate::adapters::file_aof::files::format;
+        use crate::files::format;
         let mut bytes = encoded(&[record(1)]);
         format::set_continues(&mut bytes);
         format::number(&mut bytes, 1, 7);
@@ -429,7 +430,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_acknowledged_is_in_the_file() {
+    async fn acknowledged_appends_are_in_file() {
         for policy in [FsyncPolicy::Always, FsyncPolicy::EverySec, FsyncPolicy::Never] {
             let log = start(policy, 1 << 20, Faulty::default());
             for n in 0..10 {
@@ -446,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn with_everysec_much_data_does_not_wait_for_the_second_to_end() {
+    fn everysec_syncs_early_after_much_data() {
         let version = Version::new(Timestamp::ZERO, NodeId::new(1));
         let entry = Entry::live(version, Value::binary(&vec![0; SYNC_AFTER_BYTES / 256]));
         let large = [LogRecord::Write(KeyedEntry::new(Key::new("k").unwrap(), entry))];
@@ -468,7 +469,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_append_writes_by_itself_but_not_where_it_would_wait_for_the_device() {
+    async fn append_writes_inline_unless_policy_is_always() {
         for policy in [FsyncPolicy::EverySec, FsyncPolicy::Never, FsyncPolicy::Always] {
             let disk = Arc::new(Mutex::new(Faulty::default()));
             // Without its thread.
@@ -482,7 +483,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_a_slow_write_the_thread_writes() {
+    async fn writer_thread_takes_over_after_slow_write() {
         // A slower disk gives this test more time before appends write by themselves again.
         let slow = Faulty { append_takes: 40 * SLOW_WRITE, ..Faulty::default() };
         let disk = Arc::new(Mutex::new(slow));
@@ -499,7 +500,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_a_slow_write_appends_do_not_wait_for_the_sync_of_the_thread() {
+    async fn appends_after_slow_write_do_not_wait_for_running_sync() {
         let (open, gate) = std::sync::mpsc::sync_channel(64);
         let schedule =
             SyncSchedule { every: Duration::ZERO, ..SyncSchedule::of(FsyncPolicy::EverySec) };
@@ -520,7 +521,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_the_thread_was_to_write_does_not_wait_for_its_sync_either() {
+    async fn queued_appends_do_not_wait_for_running_sync() {
         let (open, gate) = std::sync::mpsc::sync_channel(64);
         let schedule =
             SyncSchedule { every: Duration::ZERO, ..SyncSchedule::of(FsyncPolicy::EverySec) };
@@ -549,7 +550,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn appends_that_wait_for_a_sync_share_the_next_one() {
+    async fn concurrent_appends_share_one_sync() {
         let (open, gate) = std::sync::mpsc::sync_channel(64);
         let faulty = Faulty { sync_gate: Some(gate), ..Faulty::default() };
         let log = start(FsyncPolicy::Always, 1 << 20, faulty);
@@ -572,7 +573,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_disk_refuses_leaves_no_trace_and_goes_on_without_a_gap() {
+    async fn write_to_full_disk_is_rolled_back_and_log_continues() {
         let log = start(FsyncPolicy::Never, 1 << 20, Faulty::default());
         log.writer.append(&[record(1)]).await.unwrap();
         log.disk.lock().append_error = Some(ENOSPC);
@@ -617,7 +618,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn values_leave_the_reserve_to_removals_and_clock_bounds() {
+    async fn only_deletes_and_clock_bounds_may_use_reserve() {
         for policy in [FsyncPolicy::Always, FsyncPolicy::EverySec] {
             let size = 5_000;
             let log = start(policy, 1 << 20, Faulty { size: Some(size), ..Faulty::default() });
@@ -648,7 +649,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn when_the_reserve_is_used_up_removals_are_refused_and_leave_no_trace() {
+    async fn exhausted_reserve_rejects_deletes_cleanly() {
         let faulty = Faulty { size: Some(3_000), ..Faulty::default() };
         let log = start(FsyncPolicy::Never, 1 << 20, faulty);
         let mut taken = fill(&log).await;
@@ -671,7 +672,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refused_value_takes_no_removal_with_it_that_was_queued_beside_it() {
+    async fn rejected_value_does_not_fail_delete_in_same_batch() {
         // There is no space for any value. The reserve was allocated when the log was opened.
         let faulty =
             Faulty { size: Some(SMALL_RESERVE), allocated: SMALL_RESERVE, ..Faulty::default() };
@@ -703,7 +704,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_that_was_cut_off_again_costs_no_reserve() {
+    async fn reserve_is_restored_after_rolled_back_write() {
         let faulty = Faulty { size: Some(1 << 20), ..Faulty::default() };
         let log = start(FsyncPolicy::Never, 1 << 20, faulty);
         log.writer.append(&[value(1)]).await.unwrap();
@@ -714,7 +715,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn few_writes_ask_for_space_and_none_where_it_cannot_be_promised() {
+    async fn allocation_is_infrequent_and_stops_if_unsupported() {
         for (size, most) in [(Some(1 << 20), 17), (None, 1)] {
             let log = start(FsyncPolicy::Never, 1 << 20, Faulty { size, ..Faulty::default() });
             for n in 0..100 {
@@ -725,7 +726,7 @@ mod tests {
         }
     }
 
-    /// Appends as soon as it is woken, and keeps the result.
+    /// A waker that appends as soon as it is woken, and stores the error of that append.
     struct Follows(Arc<Writer>, Mutex<Option<LogError>>);
 
     impl Wake for Follows {
@@ -734,9 +735,10 @@ mod tests {
         }
     }
 
-    /// Otherwise its append would follow an incomplete write, and be lost with the next start.
+    /// The log must fail before callers are notified. Otherwise a new append would follow an incomplete write, and be
+    /// lost at the next start.
     #[tokio::test]
-    async fn whoever_hears_of_a_write_that_failed_finds_the_log_ended() {
+    async fn log_fails_before_callers_see_write_error() {
         let slow = Faulty { append_takes: 40 * SLOW_WRITE, ..Faulty::default() };
         let disk = Arc::new(Mutex::new(slow));
         let (writer, work) = writer(Box::new(Arc::clone(&disk)), FsyncPolicy::Never, 1 << 20);
@@ -755,7 +757,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_write_or_sync_ends_the_log_for_good() {
+    async fn write_or_sync_error_fails_log_permanently() {
         for (append_error, sync_error) in [(Some(EIO), false), (None, true)] {
             let faulty = Faulty { append_error, sync_error, ..Faulty::default() };
             let log = start(FsyncPolicy::Always, 1 << 20, faulty);
@@ -791,7 +793,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_thread_that_panics_fails_the_log_and_leaves_nobody_waiting() {
+    async fn writer_thread_panic_fails_log_and_wakes_callers() {
         let (writer, work) = writer(Box::new(Panicking), FsyncPolicy::Always, 1 << 20);
         let thread = std::thread::spawn(work);
         assert!(writer.append(&[record(1)]).await.is_err());
@@ -801,8 +803,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn while_the_device_is_behind_nothing_more_is_acknowledged_with_everysec_and_only_there()
-    {
+    async fn fsync_lag_rejects_appends_only_with_everysec() {
         let now = |policy| SyncSchedule { every: Duration::ZERO, lag_max: Duration::ZERO, policy };
         let (open, gate) = std::sync::mpsc::sync_channel(64);
         let faulty = Faulty { sync_gate: Some(gate), ..Faulty::default() };
@@ -855,7 +856,7 @@ mod tests {
     type Acknowledged = futures_util::future::BoxFuture<'static, Result<(), LogError>>;
 
     #[tokio::test]
-    async fn a_write_that_ends_when_the_device_is_behind_is_acknowledged_when_it_is_synced() {
+    async fn write_finishing_during_fsync_lag_is_acknowledged_after_sync() {
         let (log, open, late) = with_a_late_write().await;
         open.send(()).unwrap();
         assert_eq!(late.await, Ok(()));
@@ -865,7 +866,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_that_waits_to_be_synced_hears_of_a_sync_that_fails() {
+    async fn write_awaiting_sync_fails_if_sync_fails() {
         let (log, open, late) = with_a_late_write().await;
         log.disk.lock().sync_error = true;
         open.send(()).unwrap();
@@ -873,7 +874,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_that_waits_to_be_synced_is_acknowledged_by_a_stop() {
+    async fn write_awaiting_sync_is_acknowledged_on_close() {
         let (log, open, late) = with_a_late_write().await;
         log.writer.close();
         open.send(()).unwrap();
@@ -882,7 +883,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_queue_refuses_after_a_while_and_takes_more_when_there_is_room() {
+    async fn full_queue_times_out_appends_until_it_drains() {
         let (open, gate) = std::sync::mpsc::sync_channel(64);
         let faulty = Faulty { sync_gate: Some(gate), ..Faulty::default() };
         let log = start(FsyncPolicy::Always, 100, faulty);
@@ -904,14 +905,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_batch_larger_than_the_queue_is_taken_by_an_empty_one() {
+    async fn empty_queue_accepts_oversized_append() {
         let log = start(FsyncPolicy::Never, 10, Faulty::default());
         log.writer.append(&[record(1), record(2)]).await.unwrap();
         assert_eq!(log.disk.lock().bytes, encoded_pair());
     }
 
     #[tokio::test]
-    async fn closing_writes_what_is_queued_and_refuses_more() {
+    async fn close_flushes_queue_and_rejects_further_appends() {
         let log = start(FsyncPolicy::Never, 1 << 20, Faulty::default());
         log.writer.append(&[record(1)]).await.unwrap();
         log.writer.close();
@@ -932,7 +933,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rotation_forces_the_segment_and_goes_on_in_the_next() {
+    async fn rotation_syncs_segment_and_continues_in_next() {
         for policy in [FsyncPolicy::Always, FsyncPolicy::EverySec, FsyncPolicy::Never] {
             let next = Next::default();
             let log = start_with(&next, SyncSchedule::of(policy), Faulty::default());
@@ -956,7 +957,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_segment_that_cannot_be_begun_leaves_the_log_in_the_one_before() {
+    async fn failed_segment_creation_keeps_current_segment() {
         let next = Next::default();
         *next.failures.lock() = 1;
         let log = start_with(&next, SyncSchedule::of(FsyncPolicy::EverySec), Faulty::default());
@@ -970,7 +971,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_segment_that_cannot_be_synced_ends_the_log() {
+    async fn sync_error_during_rotation_fails_log() {
         let faulty = Faulty { sync_error: true, ..Faulty::default() };
         let log = start_with(&Next::default(), SyncSchedule::of(FsyncPolicy::Never), faulty);
         log.writer.append(&[record(1)]).await.unwrap();
@@ -982,7 +983,7 @@ mod tests {
     /// After a power cut, there may be the next segment without the latest writes to the one before, or the other way
     /// round.
     #[tokio::test]
-    async fn a_segment_whose_name_cannot_be_synced_ends_the_log() {
+    async fn directory_sync_error_during_rotation_fails_log() {
         let next = Next::default();
         let unsynced = LogError::Failed("log: sync: the disk fails".into());
         *next.unsynced.lock() = Some(unsynced.clone());
@@ -994,7 +995,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_log_that_fails_names_the_file() {
+    async fn log_failure_names_file() {
         let sync = Faulty { sync_error: true, ..Faulty::default() };
         let write = Faulty { append_error: Some(EIO), ..Faulty::default() };
         for faulty in [sync, write] {
@@ -1005,7 +1006,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn appends_during_a_rotation_wait_and_are_in_the_next_segment() {
+    async fn appends_during_rotation_go_to_next_segment() {
         let (open, gate) = std::sync::mpsc::sync_channel(64);
         let faulty = Faulty { sync_gate: Some(gate), ..Faulty::default() };
         let next = Next::default();

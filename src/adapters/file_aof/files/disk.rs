@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::reserve::{AllocationRequest, AllocationResult};
 
-/// File systems rarely have smaller blocks.
+/// The smallest part that `allocate_some` tries to allocate. File systems rarely have smaller blocks.
 const LEAST_PART_BYTES: u64 = 4_096;
 
 /// An append-only file. Only one caller at a time appends, truncates or allocates. A sync can run at the same time.
@@ -15,7 +15,8 @@ pub(crate) trait Disk: Send + Sync {
     /// Appends all bytes. After an error, any part of them may have been written.
     fn append(&self, bytes: &[u8]) -> io::Result<()>;
 
-    /// Appends all parts, with the same caveat. The contents of `parts` are undefined afterwards.
+    /// Appends all parts. After an error, any of the bytes may have been written. The contents of `parts` are
+    /// undefined afterwards.
     fn append_all(&self, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         parts.iter().try_for_each(|part| self.append(part))
     }
@@ -84,8 +85,8 @@ impl Disk for File {
     fn check_still_at_path(&self, path: &Path) -> io::Result<()> {
         let there = match File::options().append(true).open(path) {
             Ok(there) => there.metadata()?,
-            // This says nothing about the file.
-            Err(error) if lacks_descriptors(&error) => return Ok(()),
+            // Running out of file descriptors says nothing about the file.
+            Err(error) if is_out_of_descriptors(&error) => return Ok(()),
             Err(error) => return Err(error),
         };
         let ours = self.metadata()?;
@@ -103,7 +104,7 @@ impl Disk for File {
     }
 }
 
-fn lacks_descriptors(error: &io::Error) -> bool {
+fn is_out_of_descriptors(error: &io::Error) -> bool {
     use rustix::io::Errno;
     [Errno::MFILE, Errno::NFILE]
         .map(|errno| Some(errno.raw_os_error()))
@@ -175,12 +176,11 @@ pub(crate) fn allocate(
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use parking_lot::Mutex;
     use std::fs;
 
-    use super::*;
-
-    /// A disk with this many free bytes.
+    /// A fake disk with this many free bytes.
     struct Left(Mutex<u64>);
 
     impl Disk for Left {
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn of_too_little_space_nearly_all_is_taken() {
+    fn partial_allocation_takes_nearly_all_free_space() {
         const RESERVE: u64 = 4 << 20;
         let ahead = AllocationRequest { from: 100, least: 100 + RESERVE, wanted: 100 + RESERVE };
         for free in [0, 5_000, RESERVE / 3, RESERVE / 2, RESERVE - 1] {
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_in_its_place_until_it_is_deleted_moved_or_replaced() {
+    fn deleted_moved_or_replaced_file_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let (log, aside) = (dir.path().join("log"), dir.path().join("aside"));
         let path = log.join("1.log");

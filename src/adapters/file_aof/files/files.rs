@@ -20,8 +20,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::domain::NodeId;
-use crate::ports::LogError;
+use lally_domain::NodeId;
+use lally_ports::LogError;
 
 use super::disk::is_full;
 
@@ -173,9 +173,9 @@ pub(crate) fn read_at_most(file: &File, into: &mut [u8], offset: u64) -> io::Res
 /// Why a log file could not be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CreateError {
-    /// The file never got its name. The log is unchanged.
+    /// The draft was never renamed to its final name. The log is unchanged.
     NotCreated(LogError),
-    /// The file has its name, but may lose it in a power cut. The log is valid in both cases, but only as long as
+    /// The file was renamed, but a power cut may undo the rename. The log is valid in both cases, but only as long as
     /// nothing is appended to it.
     NotSynced(LogError),
 }
@@ -188,9 +188,9 @@ impl From<CreateError> for LogError {
     }
 }
 
-/// Creates a segment durably. The header is on disk before the file gets its name. `prepare` does everything on the
-/// draft that may fail, because a file that has its name must not be removed again: a power cut could bring it back
-/// after the segment before it has continued with the same sequences.
+/// Creates a segment durably. The header is on disk before the draft is renamed. `prepare` runs on the draft and
+/// does everything that may fail, because a renamed file must never be removed again: a power cut could bring it
+/// back after the previous segment has reused its sequence numbers.
 pub(crate) fn create<T>(
     dir: &Path,
     header: &FileHeader,
@@ -269,7 +269,7 @@ impl LogFiles {
         Ok(files)
     }
 
-    /// Only this file.
+    /// A log that consists of the single file at `path`.
     pub(crate) fn only(path: &Path) -> Self {
         match kind_of(path) {
             Some(FileKind::Snapshot) => Self { snapshot: Some(path.to_owned()), ..Self::default() },
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_survives_its_bytes() {
+    fn header_round_trips() {
         for kind in [FileKind::Segment, FileKind::Snapshot] {
             let bytes = header(kind).encode();
             assert_eq!(bytes.len(), header(kind).bytes());
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_stands_for_what_comes_before_it() {
+    fn snapshot_supersedes_earlier_files() {
         let dir = tempfile::tempdir().unwrap();
         let name = |name: &str| dir.path().join(name);
         let all = [
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_that_cannot_be_begun_leaves_nothing() {
+    fn failed_segment_creation_leaves_no_draft() {
         let dir = tempfile::tempdir().unwrap();
         // A directory that has the name of the segment.
         fs::create_dir(dir.path().join("0000000000000007.log")).unwrap();
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_that_cannot_be_prepared_never_has_its_name() {
+    fn segment_is_not_published_if_prepare_fails() {
         let dir = tempfile::tempdir().unwrap();
         let prepare = |draft: &Path| {
             assert_eq!(draft.metadata().unwrap().len(), header(FileKind::Segment).bytes() as u64);
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_and_every_flipped_bit_is_noticed() {
+    fn truncated_or_corrupted_header_is_rejected() {
         let bytes = header(FileKind::Segment).encode();
         for length in 0..bytes.len() {
             assert!(FileHeader::decode(&bytes[..length]).is_err(), "{length}");

@@ -3,7 +3,7 @@
 //! A record on disk, all numbers little-endian:
 //!
 //! 1. payload length, `u32`
-//! 2. kind, `u8`: 1 = write, 2 = clock bound, 3 = horizon, 4 = expunged version, 5 = end of a snapshot, 6 = restamped
+//! 2. kind, `u8`: 1 = write, 2 = clock bound, 3 = GC watermark, 4 = expunged version, 5 = end of a snapshot, 6 = restamped
 //!    version
 //! 3. flags, `u8`: 1 = the next record belongs to the same append, which a replay visits as a whole or not at all
 //! 4. reserved, `u16`, 0
@@ -15,14 +15,13 @@
 //! The header has its own checksum, so that a damaged length is detected before it is used. The salt is a secret of
 //! the file, so no client can store a value that looks like a record. The sequence shows whether a record is missing.
 
-use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, key_len};
-
-use crate::domain::{
+use lally_domain::{
     Entry, Key, KeyedEntry, MAX_STORED_KEY_BYTES, MAX_VALUE_BYTES, NodeId, Timestamp, Value,
     ValueKind, Version,
 };
-use crate::ports::LogRecord;
+use lally_ports::LogRecord;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, key_len};
 
 /// Length of the record header.
 pub(crate) const HEADER_BYTES: usize = 20;
@@ -35,7 +34,7 @@ pub(crate) const MAX_PAYLOAD_BYTES: usize = MAX_VALUE_BYTES + MAX_STORED_KEY_BYT
 
 const KIND_WRITE: u8 = 1;
 const KIND_CLOCK_BOUND: u8 = 2;
-const KIND_HORIZON: u8 = 3;
+const KIND_GC_WATERMARK: u8 = 3;
 const KIND_EXPUNGED: u8 = 4;
 const KIND_END: u8 = 5;
 const KIND_RESTAMPED: u8 = 6;
@@ -53,13 +52,13 @@ const FIELD_UNTIL: u32 = 7;
 pub(crate) struct Header {
     pub(crate) payload_bytes: usize,
     pub(crate) kind: u8,
-    /// Whether its append has another record.
+    /// Whether the next record belongs to the same append.
     pub(crate) continues: bool,
     pub(crate) sequence: u64,
 }
 
 /// The payload of a record. A write has a key, a version and perhaps a value. An expunged version has no value. A
-/// restamped one also has the new timestamp. A clock bound or a horizon has only the timestamp. In the end of a
+/// restamped one also has the new timestamp. A clock bound or a GC watermark has only the timestamp. In the end of a
 /// snapshot, that field is the number of records.
 #[derive(Clone, PartialEq, Message)]
 struct Payload {
@@ -78,7 +77,7 @@ struct Payload {
     /// What the value is (see [`Value::form`]).
     #[prost(uint32, tag = "6")]
     kind: u32,
-    /// When the key expires, or how far a floor reaches.
+    /// When the key expires, or the time up to which a range tombstone applies.
     #[prost(fixed64, optional, tag = "7")]
     until: Option<u64>,
 }
@@ -111,7 +110,7 @@ pub(crate) fn encode_unnumbered(record: &LogRecord, out: &mut Vec<u8>) {
     match record {
         LogRecord::Write(write) => encode_framed(KIND_WRITE, out, |out| encode_write(write, out)),
         LogRecord::ClockBound(bound) => encode_time(KIND_CLOCK_BOUND, *bound, out),
-        LogRecord::Horizon(horizon) => encode_time(KIND_HORIZON, *horizon, out),
+        LogRecord::GcWatermark(gc_watermark) => encode_time(KIND_GC_WATERMARK, *gc_watermark, out),
         LogRecord::Expunged { key, version } => {
             encode_framed(KIND_EXPUNGED, out, |out| encode_version(key, *version, out));
         }
@@ -132,7 +131,8 @@ fn encode_framed(kind: u8, out: &mut Vec<u8>, encode_payload: impl FnOnce(&mut V
     encode_framed_around(kind, &[], out, encode_payload);
 }
 
-/// The same for a payload whose last part, `end`, is stored elsewhere. Returns where in `out` it belongs.
+/// Appends a framed record to `out`, except for `end`, the last part of its payload, which is stored elsewhere.
+/// Returns the position in `out` where `end` belongs.
 fn encode_framed_around(
     kind: u8,
     end: &[u8],
@@ -164,7 +164,8 @@ pub(crate) fn encode_around(write: &KeyedEntry, value: &Value, out: &mut Vec<u8>
     })
 }
 
-/// Says that another record of the same append follows the one at the beginning of these bytes. Must come before [`number`].
+/// Flags the record at the start of `record` as followed by another one of the same append. Must be called before
+/// [`number`].
 pub(crate) fn set_continues(record: &mut [u8]) {
     record.get_mut(5).into_iter().for_each(|flags| *flags = 1);
 }
@@ -192,7 +193,7 @@ pub(crate) fn decode_payload(kind: u8, payload: &[u8]) -> Result<Piece, String> 
     let timestamp = Timestamp::from_nanos(payload.timestamp);
     match kind {
         KIND_CLOCK_BOUND => return Ok(Piece::Record(LogRecord::ClockBound(timestamp))),
-        KIND_HORIZON => return Ok(Piece::Record(LogRecord::Horizon(timestamp))),
+        KIND_GC_WATERMARK => return Ok(Piece::Record(LogRecord::GcWatermark(timestamp))),
         KIND_END => return Ok(Piece::End(payload.timestamp)),
         _ => {}
     }
@@ -223,7 +224,7 @@ pub(crate) fn max_encoded_bytes(record: &LogRecord) -> usize {
     let payload = match record {
         LogRecord::Write(write) => write.payload_bytes(),
         LogRecord::Expunged { key, .. } | LogRecord::Restamped { key, .. } => key.stored().len(),
-        LogRecord::ClockBound(_) | LogRecord::Horizon(_) => 0,
+        LogRecord::ClockBound(_) | LogRecord::GcWatermark(_) => 0,
     };
     HEADER_BYTES + FIXED_FIELDS + payload + TRAILER_BYTES
 }
@@ -277,7 +278,7 @@ fn encode_version(key: &Key, version: Version, out: &mut Vec<u8>) {
     encode_fixed64(FIELD_NODE, version.node.as_u64(), out);
 }
 
-/// Text that never expires is the default, and needs neither field.
+/// Encodes the kind and the expiry of a value. Text that never expires is the default, and needs neither field.
 fn encode_kind(value: &Value, out: &mut Vec<u8>) {
     if value.form() != ValueKind::Text as u8 {
         encode_key(FIELD_KIND, WireType::Varint, out);
@@ -323,7 +324,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn a_record_survives_its_bytes(
+        fn record_round_trips(
             key in ".{1,40}", value in proptest::option::of(".{0,200}"),
             time in any::<u64>(), node in any::<u64>(), sequence in any::<u64>(), salt in any::<u64>()
         ) {
@@ -333,7 +334,7 @@ mod tests {
             let key = Key::new(&key).unwrap();
             let others = [
                 LogRecord::ClockBound(version.timestamp),
-                LogRecord::Horizon(version.timestamp),
+                LogRecord::GcWatermark(version.timestamp),
                 LogRecord::Expunged { key: key.clone(), version },
                 LogRecord::Restamped { key, version, timestamp: Timestamp::from_nanos(sequence) },
             ];
@@ -348,20 +349,20 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_the_payload_reader_panic(kind in 1u8..7, bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_payload_never_panics(kind in 1u8..7, bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             drop(decode_payload(kind, &bytes));
         }
     }
 
     #[test]
-    fn a_record_without_its_number_is_none() {
+    fn unnumbered_record_is_invalid() {
         let mut bytes = Vec::new();
         encode_unnumbered(&LogRecord::ClockBound(Timestamp::ZERO), &mut bytes);
         assert_eq!(decode_header(bytes.first_chunk().unwrap(), 2), None);
     }
 
     #[test]
-    fn an_empty_value_is_not_a_removal() {
+    fn empty_value_is_not_decoded_as_tombstone() {
         let version = Version::new(Timestamp::from_nanos(1), NodeId::new(1));
         let empty = Entry::live(version, Value::new(""));
         let record = LogRecord::Write(KeyedEntry::new(Key::new("k").unwrap(), empty));
@@ -371,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_survives_its_bytes() {
+    fn snapshot_end_record_round_trips() {
         for records in [0, 1, u64::MAX] {
             let mut bytes = Vec::new();
             encode_end(records, 3, 2, &mut bytes);
@@ -382,14 +383,14 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_another_file_is_not_one_of_this() {
+    fn record_with_wrong_salt_is_rejected() {
         let mut bytes = Vec::new();
         encode(&LogRecord::ClockBound(Timestamp::ZERO), 1, 2, &mut bytes);
         assert_eq!(decode_header(bytes.first_chunk().unwrap(), 3), None);
     }
 
     #[test]
-    fn a_length_beyond_every_limit_is_refused() {
+    fn oversized_payload_length_is_rejected() {
         let header = Header {
             continues: false,
             payload_bytes: MAX_PAYLOAD_BYTES + 1,

@@ -5,19 +5,20 @@
 //! clock bounds may use the reserve. Space is requested in steps, so that few writes have to request any. If the disk
 //! has less than a step, just enough is requested.
 //!
-//! This file only decides. The allocated space does not count in the length of the file, so readers do not see it. If
-//! the file system does not support this, there is no reserve, and everything is written until the disk is full.
+//! This file makes the decisions and does no I/O. The allocated space does not count in the length of the file, so
+//! readers do not see it. If the file system does not support this, there is no reserve, and everything is written
+//! until the disk is full.
 
 /// The reserve on a large disk. It is enough to remove some forty thousand keys of 30 bytes.
 const MAX_RESERVE_BYTES: u64 = 4 << 20;
 
-/// On a small disk, one byte in this many is reserved.
+/// On a small disk, the reserve is the size of the disk divided by this.
 const SHARE_OF_DISK: u64 = 16;
 
-/// A disk counts as full if it has less than this for the next values.
+/// A disk counts as full if it has less space than this for the next values.
 const NEXT_BYTES: u64 = 64 << 10;
 
-/// The most that is requested in advance.
+/// The maximum space that is allocated in advance, beyond what is needed now.
 const MAX_STEP_BYTES: u64 = 1 << 20;
 
 /// The reserved space behind the end of the file, as far as the file system has allocated it.
@@ -27,7 +28,7 @@ pub(crate) struct Reserve {
     bytes: u64,
     /// The end of the space that is known to be allocated.
     allocated: u64,
-    /// The length that the disk had not enough space for when it was last asked. 0 means that it had enough.
+    /// The file length for which the last allocation failed. 0 if it succeeded.
     short_of: u64,
 }
 
@@ -44,7 +45,7 @@ pub(crate) struct AllocationRequest {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AllocationResult {
-    /// Space is allocated up to here.
+    /// Space is allocated up to this offset.
     Allocated(u64),
     /// There is not enough space for a file of this length.
     Short(u64),
@@ -75,9 +76,9 @@ impl Reserve {
         Some(AllocationRequest { from: self.allocated.max(end), least, wanted })
     }
 
-    /// The space to request while nobody writes, so that a full disk is noticed early. If there was not enough space
-    /// for the last write, requests enough for that.
-    pub(crate) fn ahead_of_next(&self, end: u64) -> Option<AllocationRequest> {
+    /// The space to request while no write is in progress, so that a full disk is noticed early. If there was not
+    /// enough space for the last write, requests enough for that.
+    pub(crate) fn idle_allocation(&self, end: u64) -> Option<AllocationRequest> {
         let missing = self.short_of.saturating_sub(end.saturating_add(self.bytes));
         let ahead = self.ahead_of(end, missing.max(NEXT_BYTES), true)?;
         Some(AllocationRequest { wanted: ahead.least, ..ahead })
@@ -109,7 +110,7 @@ impl Reserve {
         Some(AllocationRequest { wanted: lost.least, ..lost })
     }
 
-    /// Whether the disk had not enough space when it was last asked.
+    /// Whether the last allocation failed because the disk was full.
     pub(crate) const fn is_short(&self) -> bool {
         self.short_of > 0
     }
@@ -123,7 +124,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn the_reserve_is_a_share_of_a_small_disk_and_bounded_on_a_large_one() {
+    fn reserve_scales_with_disk_size_up_to_maximum() {
         for (disk, reserve) in [
             (Some(0), 0),
             (Some(MIB), 64 * KIB),
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_file_asks_for_its_reserve_and_a_step_and_then_not_before_the_step_is_used() {
+    fn space_is_allocated_one_step_ahead() {
         let mut reserve = Reserve::new(100, None);
         let ahead = reserve.ahead_of(100, 0, false).unwrap();
         let least = 100 + 4 * MIB;
@@ -159,7 +160,7 @@ mod tests {
     /// Tries all combinations of file length, batches and disk size, in units of a small disk's share. Values must
     /// always leave the reserve free.
     #[test]
-    fn values_never_use_the_reserve_and_removals_may() {
+    fn reserve_is_used_by_deletes_but_never_by_values() {
         let disk_bytes = 16 * 8;
         let reserve_bytes = 8;
         for free in 0..64 {
@@ -199,12 +200,12 @@ mod tests {
     }
 
     #[test]
-    fn a_short_disk_is_asked_again_for_values_only() {
+    fn full_disk_retries_allocation_only_for_values() {
         let mut reserve = Reserve::new(0, None);
         assert!(!reserve.record(AllocationResult::Short(5 * MIB)));
         assert_eq!(reserve.ahead_of(0, 10, false), None);
-        // Also while nobody writes. Requests enough for the write that did not fit.
-        let next = reserve.ahead_of_next(0).unwrap();
+        // Also while there are no writes. Requests enough for the write that did not fit.
+        let next = reserve.idle_allocation(0).unwrap();
         assert_eq!((next.least, next.wanted), (5 * MIB, 5 * MIB));
         let ahead = reserve.ahead_of(0, 10, true).unwrap();
         assert!(reserve.record(AllocationResult::Allocated(ahead.least)));
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_is_asked_for_again_without_a_step() {
+    fn truncation_reallocates_only_reserve() {
         let mut reserve = Reserve::new(0, None);
         assert!(reserve.record(AllocationResult::Allocated(100 * MIB)));
         let again = AllocationRequest { from: 50, least: 50 + 4 * MIB, wanted: 50 + 4 * MIB };
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn where_space_cannot_be_promised_nothing_is_asked_for_and_everything_tried() {
+    fn unsupported_allocation_disables_reserve() {
         let mut reserve = Reserve::new(0, None);
         assert!(reserve.record(AllocationResult::Unsupported));
         assert_eq!(reserve.ahead_of(0, u64::MAX, true), None);
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_numbers_is_no_overflow() {
+    fn huge_offsets_do_not_overflow() {
         let reserve = Reserve::new(u64::MAX - 1, None);
         assert_eq!(reserve.ahead_of(u64::MAX - 1, u64::MAX, true).unwrap().wanted, u64::MAX);
     }

@@ -9,9 +9,10 @@
 use std::fs::File;
 use std::path::Path;
 
-use crate::adapters::file_aof::files::disk::Disk;
-use crate::adapters::file_aof::files::files::{failed, sync_failed};
-use crate::ports::LogError;
+use lally_ports::LogError;
+
+use crate::files::disk::Disk;
+use crate::files::files::{failed, sync_failed};
 
 /// Writes cached pages of a file to the device and drops them, so that the next reader reads from there.
 pub(crate) fn evict_cached_pages(path: &Path) -> Result<(), LogError> {

@@ -7,12 +7,13 @@
 use std::fs::File;
 use std::path::Path;
 
-use crate::adapters::file_aof::files::files::{
+use lally_domain::NodeId;
+use lally_ports::{LogError, LogRecord, Replayed};
+
+use crate::files::files::{
     FileHeader, FileKind, HeaderError, LogFiles, failed, of_another_cluster,
 };
-use crate::adapters::file_aof::options::{AofOptions, Owner};
-use crate::domain::NodeId;
-use crate::ports::{LogError, LogRecord, Replayed};
+use crate::options::{AofOptions, Owner};
 
 use super::reader::{End, corrupt, read_all};
 
@@ -78,7 +79,7 @@ fn refuse_foreign(files: &LogFiles, options: &AofOptions) -> Result<(), LogError
 }
 
 impl Owner {
-    /// Why a file with this header does not belong to this owner. `None` if it does.
+    /// The reason why a file with this header does not belong to this owner. `None` if it does.
     pub(crate) fn refuses(&self, header: &FileHeader) -> Option<String> {
         let Self { cluster, node } = self;
         if *cluster != header.cluster {

@@ -2,7 +2,7 @@
 //!
 //! One thread reads, verifies and decodes records. Others apply them, each for its share of the keys, so that records
 //! of one key keep their order. Records are handed over in batches, and only a few batches wait. So reading faster
-//! than applying does not take more memory. A flush and a horizon that is cancelled concern all keys, so everything
+//! than applying does not take more memory. A flush and a GC watermark that is cancelled concern all keys, so everything
 //! before them is applied first.
 
 use std::hash::BuildHasher;
@@ -10,11 +10,11 @@ use std::num::NonZero;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
+use lally_domain::{InternalKey, Key, Timestamp};
+use lally_ports::{LogError, LogRecord, ReplayVisitor};
 use rapidhash::fast::SeedableState;
 
-use crate::adapters::file_aof::files::format::max_encoded_bytes;
-use crate::domain::{InternalKey, Key, Timestamp};
-use crate::ports::{LogError, LogRecord, ReplayVisitor};
+use crate::files::format::max_encoded_bytes;
 
 /// Maximum number of threads that apply records. More would only wait for the reader.
 const MAX_THREADS: usize = 4;
@@ -27,18 +27,26 @@ const BATCH_BYTES: usize = 1 << 20;
 const WAITING_BATCHES: usize = 4;
 
 pub(crate) struct ParallelReplay {
-    /// Gets records without a key. Gets all records if there are no threads.
+    /// The visitor for records without a key. It gets all records if there are no worker threads.
     visitor: Box<dyn ReplayVisitor>,
-    shares: Vec<Share>,
+    workers: Vec<Worker>,
     hasher: SeedableState<'static>,
-    /// While the threads are ended: how many there were, and after how many records they start again.
-    paused: Option<(usize, usize)>,
-    /// Whether all records so far were applied, as far as is known.
+    /// Set while the worker threads are stopped.
+    paused: Option<Pause>,
+    /// The first error of a worker thread that has finished, if any.
     outcome: Result<(), LogError>,
 }
 
-/// A thread, and its next batch.
-struct Share {
+#[derive(Clone, Copy)]
+struct Pause {
+    /// How many worker threads there were.
+    threads: usize,
+    /// After how many records they start again.
+    records_left: usize,
+}
+
+/// A worker thread, and the batch that is being collected for it.
+struct Worker {
     batch: Vec<LogRecord>,
     bytes: usize,
     batches: SyncSender<Vec<LogRecord>>,
@@ -55,7 +63,7 @@ impl ParallelReplay {
     fn with_threads(visitor: Box<dyn ReplayVisitor>, threads: usize) -> Self {
         let mut replay = Self {
             visitor,
-            shares: Vec::new(),
+            workers: Vec::new(),
             hasher: SeedableState::random(),
             paused: None,
             outcome: Ok(()),
@@ -67,36 +75,36 @@ impl ParallelReplay {
     fn start_threads(&mut self, count: usize) {
         // With one core, or if no threads can be started, the reader applies the records itself.
         let count = if count > 1 { count } else { 0 };
-        self.shares = (0..count).map_while(|_| Share::start(self.visitor.another()?)).collect();
+        self.workers = (0..count).map_while(|_| Worker::start(self.visitor.another()?)).collect();
     }
 
     /// Adds the next record.
     pub(crate) fn visit(&mut self, record: LogRecord) {
         let is_flush =
             |key: &Key| matches!(InternalKey::of(key.as_bytes()), Some(InternalKey::Flush(_)));
-        if matches!(record, LogRecord::Horizon(Timestamp::ZERO))
+        if matches!(record, LogRecord::GcWatermark(Timestamp::ZERO))
             || key_of(&record).is_some_and(is_flush)
         {
             // Such records often come in a row, and starting threads takes time.
-            let threads = self.paused.map_or(self.shares.len(), |(threads, _)| threads);
+            let threads = self.paused.map_or(self.workers.len(), |pause| pause.threads);
             self.wait_for_threads();
-            self.paused = Some((threads, BATCH_RECORDS));
-        } else if let Some((threads, left)) = self.paused.take() {
-            match left.checked_sub(1) {
-                Some(left) => self.paused = Some((threads, left)),
+            self.paused = Some(Pause { threads, records_left: BATCH_RECORDS });
+        } else if let Some(Pause { threads, records_left }) = self.paused.take() {
+            match records_left.checked_sub(1) {
+                Some(records_left) => self.paused = Some(Pause { threads, records_left }),
                 None => self.start_threads(threads),
             }
         }
-        if matches!(record, LogRecord::Horizon(_)) {
-            self.shares.iter_mut().for_each(|share| share.add(record.clone()));
+        if matches!(record, LogRecord::GcWatermark(_)) {
+            self.workers.iter_mut().for_each(|share| share.add(record.clone()));
         }
         let share = match key_of(&record) {
             Some(key) => {
                 // The result is less than the number of threads, so it fits.
-                // Parts go with their key, whose entries may cover them.
+                // Parts go to the same thread as their key, whose entries may supersede them.
                 let share =
-                    self.hasher.hash_one(key.as_bytes()).checked_rem(self.shares.len() as u64);
-                share.and_then(|share| self.shares.get_mut(usize::try_from(share).ok()?))
+                    self.hasher.hash_one(key.as_bytes()).checked_rem(self.workers.len() as u64);
+                share.and_then(|share| self.workers.get_mut(usize::try_from(share).ok()?))
             }
             None => None,
         };
@@ -116,18 +124,18 @@ impl ParallelReplay {
     }
 
     fn wait_for_threads(&mut self) {
-        for share in std::mem::take(&mut self.shares) {
+        for share in std::mem::take(&mut self.workers) {
             let outcome = share.finish();
             self.outcome = std::mem::replace(&mut self.outcome, Ok(())).and(outcome);
         }
     }
 }
 
-impl Share {
-    /// `None` if no thread can be started.
+impl Worker {
+    /// Starts a worker thread. `None` if no thread can be started.
     fn start(visitor: Box<dyn ReplayVisitor>) -> Option<Self> {
         let (batches, incoming) = sync_channel(WAITING_BATCHES);
-        let work = move || take_in(visitor, &incoming);
+        let work = move || apply_batches(visitor, &incoming);
         let thread = std::thread::Builder::new().name("lally-replay".into()).spawn(work).ok()?;
         Some(Self { batch: Vec::new(), bytes: 0, batches, thread })
     }
@@ -136,11 +144,11 @@ impl Share {
         self.bytes += max_encoded_bytes(&record);
         self.batch.push(record);
         if self.batch.len() >= BATCH_RECORDS || self.bytes >= BATCH_BYTES {
-            self.hand_over();
+            self.send_batch();
         }
     }
 
-    fn hand_over(&mut self) {
+    fn send_batch(&mut self) {
         let next = Vec::with_capacity(BATCH_RECORDS);
         self.bytes = 0;
         // This fails if the thread has panicked. `finish` reports that.
@@ -148,14 +156,14 @@ impl Share {
     }
 
     fn finish(mut self) -> Result<(), LogError> {
-        self.hand_over();
+        self.send_batch();
         drop(self.batches);
         let panicked = |_| LogError::Failed("a replay thread panicked".into());
         self.thread.join().map_err(panicked)
     }
 }
 
-fn take_in(mut visitor: Box<dyn ReplayVisitor>, incoming: &Receiver<Vec<LogRecord>>) {
+fn apply_batches(mut visitor: Box<dyn ReplayVisitor>, incoming: &Receiver<Vec<LogRecord>>) {
     for batch in incoming {
         for record in batch {
             visitor.visit(record);
@@ -167,21 +175,20 @@ const fn key_of(record: &LogRecord) -> Option<&Key> {
     match record {
         LogRecord::Write(write) => Some(&write.key),
         LogRecord::Expunged { key, .. } | LogRecord::Restamped { key, .. } => Some(key),
-        LogRecord::ClockBound(_) | LogRecord::Horizon(_) => None,
+        LogRecord::ClockBound(_) | LogRecord::GcWatermark(_) => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use lally_domain::{Entry, KeyedEntry, NodeId, Timestamp, Version};
     use parking_lot::Mutex;
     use std::collections::HashMap;
     use std::sync::Arc;
     use std::thread::ThreadId;
 
-    use super::*;
-    use crate::domain::{Entry, KeyedEntry, NodeId, Timestamp, Version};
-
-    /// Which visitor got which record.
+    /// A visitor that notes which thread got which record.
     #[derive(Clone, Default)]
     struct Seen {
         records: Arc<Mutex<Vec<(ThreadId, LogRecord)>>>,
@@ -224,12 +231,12 @@ mod tests {
     }
 
     #[test]
-    fn every_record_is_taken_in_once_those_of_a_key_in_order_and_by_one_thread() {
+    fn records_of_one_key_are_applied_once_in_order_by_one_thread() {
         let mut records: Vec<_> = (0..5_000).map(|n| write(n % 97, n)).collect();
-        records.insert(2_500, LogRecord::Horizon(Timestamp::from_nanos(5)));
+        records.insert(2_500, LogRecord::GcWatermark(Timestamp::from_nanos(5)));
         for threads in [1, 2, 4] {
             let seen = replay(threads, &records);
-            // Each thread gets the horizon, at its place.
+            // Each thread gets the GC watermark, at its place.
             for (place, (thread, _)) in
                 seen.iter().enumerate().filter(|(_, it)| it.1 == records[2_500])
             {
@@ -259,9 +266,9 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_horizon_comes_after_all_records_before_it_and_before_all_others() {
+    fn cancelled_gc_watermark_acts_as_barrier() {
         let mut records: Vec<_> = (0..5_000).map(|n| write(n % 97, n)).collect();
-        let cancelled = LogRecord::Horizon(Timestamp::ZERO);
+        let cancelled = LogRecord::GcWatermark(Timestamp::ZERO);
         records.insert(2_500, cancelled.clone());
         for threads in [1, 2, 4] {
             let seen: Vec<_> = replay(threads, &records).into_iter().map(|(_, r)| r).collect();
@@ -271,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_visitor_that_panics_fails_the_replay_and_hangs_nobody() {
+    fn visitor_panic_fails_replay_without_hanging() {
         let seen = Seen { panics: true, ..Seen::default() };
         let mut fanout = ParallelReplay::with_threads(Box::new(seen), 2);
         for n in 0..100_000 {

@@ -7,20 +7,17 @@
 //!
 //! A torn tail begins with the first record of its append.
 //!
-//! Caveat: damage to the very last record cannot be told from a torn write of it.
+//! Caveat: damage to the very last record cannot be distinguished from a torn write of it.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::adapters::file_aof::files::files::{
-    FileHeader, FileKind, LogFiles, failed, of_another_cluster,
-};
-use crate::adapters::file_aof::files::format::{
-    HEADER_BYTES, Piece, TRAILER_BYTES, decode_header, decode_payload,
-};
-use crate::ports::{LogError, LogRecord, Replayed};
+use lally_ports::{LogError, LogRecord, Replayed};
+
+use crate::files::files::{FileHeader, FileKind, LogFiles, failed, of_another_cluster};
+use crate::files::format::{HEADER_BYTES, Piece, TRAILER_BYTES, decode_header, decode_payload};
 
 use super::scan::Window;
 
@@ -37,7 +34,7 @@ pub(crate) struct End {
     pub(crate) header: FileHeader,
     /// The length up to the end of the last valid record.
     pub(crate) valid_bytes: u64,
-    /// The length of the torn tail after that.
+    /// The length of the torn tail after the last valid record.
     pub(crate) torn_bytes: u64,
     /// The sequence of the next record.
     pub(crate) next_sequence: u64,
@@ -160,7 +157,7 @@ pub(crate) struct Records<'a> {
     kind: FileKind,
     /// Whether the end of a snapshot was read.
     pub(crate) is_ended: bool,
-    /// Whether the append of the last record has another one.
+    /// Whether the next record belongs to the same append as the last one.
     continues: bool,
     payload: Vec<u8>,
 }
@@ -227,7 +224,7 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Returns whether there were enough bytes.
+    /// Fills `into` from the file. Returns whether there were enough bytes.
     fn fill(&mut self, into: &mut [u8]) -> Result<bool, LogError> {
         match self.input.read_exact(into) {
             Ok(()) => Ok(true),

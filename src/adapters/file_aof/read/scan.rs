@@ -1,4 +1,4 @@
-//! `Scan`: the records of one file, and the damage between them, to the end.
+//! `Scan`: reads one file to its end, and reports its records and the damage between them.
 //!
 //! A replay stops at the first byte that does not verify. A scan continues, to show how much is damaged, and for
 //! repairs. Up to that byte both give the same result: `tests/it/contracts/log_sweep.rs` compares them.
@@ -8,11 +8,12 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 
-use crate::adapters::file_aof::files::files::{FileHeader, FileKind, HeaderError, read_at_most};
-use crate::adapters::file_aof::files::format::{
+use lally_ports::LogRecord;
+
+use crate::files::files::{FileHeader, FileKind, HeaderError, read_at_most};
+use crate::files::format::{
     HEADER_BYTES, Header, Piece, TRAILER_BYTES, decode_header, decode_payload,
 };
-use crate::ports::LogRecord;
 
 /// How much is read at a time.
 const READ_BYTES: usize = 256 * 1_024;
@@ -53,9 +54,9 @@ pub(crate) struct Scan<'a> {
     is_ended: bool,
     /// Whether the scan is complete.
     is_done: bool,
-    /// Whether the append of the last record has another one.
+    /// Whether the next record belongs to the same append as the last one.
     continues: bool,
-    /// What was read ahead, to see whether an append is complete.
+    /// Results that were read ahead, to see whether an append is complete.
     ahead: VecDeque<Found>,
 }
 
@@ -77,7 +78,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Scans a file whose header is damaged. The salt may still be intact. If any record is valid with it, it is.
+    /// Scans a file whose header is damaged. The salt may still be intact: it is if any record verifies with it.
     pub(crate) fn without_header(
         file: &'a File,
         length: u64,

@@ -8,17 +8,19 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::adapters::file_aof::files::files::{LogFiles, failed};
-use crate::ports::LogError;
+use lally_ports::LogError;
 
-/// All attempts fail only if a node creates a file during each listing, which takes a few microseconds.
+use crate::files::files::{LogFiles, failed};
+
+/// How often to try opening the files. All attempts fail only if the node creates a file during each listing,
+/// which takes a few microseconds.
 const ATTEMPTS: usize = 100;
 
 #[derive(Debug)]
 pub(crate) struct LogSource {
-    /// In the order in which they must be read.
+    /// The files, in the order in which they must be read.
     pub(crate) files: Vec<SourceFile>,
-    /// Whether these are all files of a log, and not a single one.
+    /// Whether this is a whole log, as opposed to a single file.
     pub(crate) is_whole: bool,
 }
 
@@ -91,7 +93,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     #[test]
-    fn a_directory_a_data_directory_and_a_file_are_sources() {
+    fn opens_log_directory_data_directory_or_single_file() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");
         fs::create_dir(&log).unwrap();
@@ -111,9 +113,9 @@ mod tests {
         assert!(LogSource::open(&dir.path().join("missing")).is_err());
     }
 
-    /// Creates and removes files like compactions do. No listing may lack a file in the middle.
+    /// Creates and removes files like compactions do. No listing may have a gap.
     #[test]
-    fn a_listing_is_never_of_two_moments() {
+    fn listing_is_consistent_during_compaction() {
         let dir = tempfile::tempdir().unwrap();
         let name = |n: u64, kind: &str| dir.path().join(format!("{n:016}.{kind}"));
         fs::write(name(1, "log"), "").unwrap();

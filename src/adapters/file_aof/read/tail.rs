@@ -10,9 +10,10 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
-use crate::adapters::file_aof::files::disk::is_full;
-use crate::adapters::file_aof::files::files::{failed, sync_failed};
-use crate::ports::LogError;
+use lally_ports::LogError;
+
+use crate::files::disk::is_full;
+use crate::files::files::{failed, sync_failed};
 
 use super::reader::End;
 
@@ -62,7 +63,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn what_is_before_the_end_stays_and_nothing_is_behind_it() {
+    fn truncation_keeps_valid_bytes_and_removes_rest() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.log");
         for bytes in [b"".as_slice(), b"kept", &[7; 4_096], &[7; 5_000]] {
@@ -75,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_gone_is_an_error_that_names_it() {
+    fn missing_file_error_names_file() {
         let dir = tempfile::tempdir().unwrap();
         let said = truncate_and_zero_tail(&dir.path().join("1.log"), 0).unwrap_err().to_string();
         assert!(said.contains("1.log"), "{said}");

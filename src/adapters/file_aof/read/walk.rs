@@ -1,20 +1,19 @@
-//! Walks over all files of a log and past all damage. Checking, dumping and repairing a log are based on it.
+//! Reads all files of a log and continues past damage. Checking, dumping and repairing a log are based on it.
 
 use std::io;
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 
-use crate::adapters::file_aof::files::files::{
-    FileHeader, FileKind, HeaderError, failed, kind_of, of_another_cluster,
-};
-use crate::adapters::file_aof::options::Owner;
-use crate::ports::{LogError, LogRecord};
+use lally_ports::{LogError, LogRecord};
+
+use crate::files::files::{FileHeader, FileKind, HeaderError, failed, kind_of, of_another_cluster};
+use crate::options::Owner;
 
 use super::reader::corrupt;
 use super::scan::{Found, Scan};
 use super::source::{LogSource, SourceFile};
 
-/// A damaged place in a log.
+/// A damaged range of bytes in a log file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DamagedRange {
     /// The file.
@@ -25,20 +24,20 @@ pub struct DamagedRange {
     pub reason: String,
 }
 
-/// How many places are listed. The others are only counted.
+/// How many damaged ranges are listed. The others are only counted.
 const LISTED: usize = 100;
 
-/// The damaged places of a log.
+/// The damaged ranges of a log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DamagedRanges {
-    /// The first ones, in order.
+    /// The first damaged ranges, in order.
     pub listed: Vec<DamagedRange>,
-    /// The number of places that are not listed.
+    /// The number of damaged ranges that are not listed.
     pub more: u64,
 }
 
 impl DamagedRanges {
-    /// Whether there is none.
+    /// Whether no damage was found.
     pub const fn is_empty(&self) -> bool {
         self.listed.is_empty()
     }
@@ -53,7 +52,7 @@ impl DamagedRanges {
 }
 
 impl DamagedRange {
-    /// The error that a replay reports for it.
+    /// The error that a replay reports for this damage.
     pub(crate) fn corrupt(&self) -> LogError {
         corrupt(&self.file, self.bytes.start, &self.reason)
     }
@@ -61,10 +60,10 @@ impl DamagedRange {
 
 /// What a walk finds.
 #[derive(Debug)]
-pub(crate) enum Step<'a> {
+pub(crate) enum WalkStep<'a> {
     /// The beginning of a file.
     File { path: &'a Path, kind: FileKind, bytes: u64 },
-    /// A record in that file.
+    /// A record in the current file.
     Record(LogRecord),
     /// Damage.
     Damage(DamagedRange),
@@ -80,7 +79,7 @@ struct Walk<'a> {
     cluster: Option<String>,
     /// The expected first sequence of the next file.
     next_sequence: Option<u64>,
-    visit: &'a mut dyn FnMut(Step<'_>) -> ControlFlow<()>,
+    visit: &'a mut dyn FnMut(WalkStep<'_>) -> ControlFlow<()>,
 }
 
 /// Walks over a log until the visitor stops. If the log is read as a whole, the files must be consecutive. They must
@@ -91,7 +90,7 @@ struct Walk<'a> {
 pub(crate) fn walk(
     source: &LogSource,
     owner: Option<&Owner>,
-    visit: &mut dyn FnMut(Step<'_>) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(WalkStep<'_>) -> ControlFlow<()>,
 ) -> Result<(), LogError> {
     let mut walk =
         Walk { is_whole: source.is_whole, owner, cluster: None, next_sequence: Some(1), visit };
@@ -113,7 +112,7 @@ impl Walk<'_> {
             Ok(header) => header.kind,
             Err(_) => kind_of(path).unwrap_or(FileKind::Segment),
         };
-        if (self.visit)(Step::File { path, kind, bytes: *length }).is_break() {
+        if (self.visit)(WalkStep::File { path, kind, bytes: *length }).is_break() {
             return Ok(ControlFlow::Break(()));
         }
         let mut scan = match header {
@@ -153,7 +152,7 @@ impl Walk<'_> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Why an intact header does not fit here.
+    /// The reason why an intact header does not fit at this point of the log. `None` if it fits.
     fn wrong(&mut self, header: &FileHeader) -> Option<String> {
         let cluster = self.cluster.get_or_insert_with(|| header.cluster.clone());
         let reason = if let Some(reason) = self.owner.and_then(|owner| owner.refuses(header)) {
@@ -176,11 +175,11 @@ impl Walk<'_> {
 
     fn found(&mut self, path: &Path, found: Found, is_last: bool) -> ControlFlow<()> {
         match found {
-            Found::Record(record) => (self.visit)(Step::Record(record)),
+            Found::Record(record) => (self.visit)(WalkStep::Record(record)),
             Found::Damage { bytes, reason } => self.damage(path, bytes, reason),
             Found::Torn { bytes } if is_last => {
                 let reason = "left by an interrupted write".to_owned();
-                (self.visit)(Step::Torn(DamagedRange { file: path.to_owned(), bytes, reason }))
+                (self.visit)(WalkStep::Torn(DamagedRange { file: path.to_owned(), bytes, reason }))
             }
             Found::Torn { bytes } => {
                 let reason = "unreadable, although later segments follow".to_owned();
@@ -190,6 +189,6 @@ impl Walk<'_> {
     }
 
     fn damage(&mut self, path: &Path, bytes: Range<u64>, reason: String) -> ControlFlow<()> {
-        (self.visit)(Step::Damage(DamagedRange { file: path.to_owned(), bytes, reason }))
+        (self.visit)(WalkStep::Damage(DamagedRange { file: path.to_owned(), bytes, reason }))
     }
 }

@@ -1,8 +1,7 @@
 //! Runs long work on a thread of low priority, so that it does not slow down clients.
 
+use lally_ports::LogError;
 use tokio::sync::oneshot;
-
-use crate::ports::LogError;
 
 /// The priority of the work, as in `nice(1)`. If there are not enough cores, it gets a tenth of what other threads
 /// get. It must not be lower, because the work takes locks that others need.
@@ -12,7 +11,7 @@ const NICENESS: i32 = 10;
 pub(crate) async fn run_in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, LogError> {
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let work = move || {
         // This needs a new thread, because a thread cannot raise its priority again.
         if cfg!(target_os = "linux")
@@ -21,11 +20,11 @@ pub(crate) async fn run_in_background<T: Send + 'static>(
             tracing::debug!(%error, "cannot lower the priority of a background thread");
         }
         // The caller may be gone.
-        tell.send(work()).ok();
+        sender.send(work()).ok();
     };
     let started = std::thread::Builder::new().name("lally-aside".into()).spawn(work);
     started.map_err(|error| LogError::Failed(format!("cannot start a thread: {error}")))?;
-    told.await.map_err(|_| LogError::Failed("a background thread panicked".into()))
+    receiver.await.map_err(|_| LogError::Failed("a background thread panicked".into()))
 }
 
 #[cfg(test)]
@@ -38,7 +37,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_that_panics_is_an_error() {
+    async fn panic_in_background_work_returns_error() {
         let failed = run_in_background(|| panic!("as told")).await;
         assert!(matches!(failed, Err(LogError::Failed(_))), "{failed:?}");
     }

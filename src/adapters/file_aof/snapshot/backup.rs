@@ -13,17 +13,17 @@ use std::ffi::OsStr;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use lally_ports::{BackupStream, LogError};
 use tokio::sync::mpsc;
 
-use crate::adapters::file_aof::append::rotation::SegmentDir;
-use crate::adapters::file_aof::append::writer::WrittenTo;
-use crate::adapters::file_aof::files::files::{FileHeader, FileKind, file_name};
-use crate::adapters::file_aof::files::format::{encode, encode_end};
-use crate::adapters::file_aof::read::reader::{Records, corrupt, read_header};
-use crate::adapters::file_aof::read::source::{SourceFile, open_all};
-use crate::ports::{BackupStream, LogError};
+use crate::append::rotation::SegmentDir;
+use crate::append::writer::WrittenTo;
+use crate::files::files::{FileHeader, FileKind, file_name};
+use crate::files::format::{encode, encode_end};
+use crate::read::reader::{Records, corrupt, read_header};
+use crate::read::source::{SourceFile, open_all};
 
-/// The size of a piece. At most two pieces wait.
+/// The size of one piece of the backup stream. At most two pieces are buffered.
 const PIECE_BYTES: usize = 256 * 1_024;
 
 /// How often to try opening the files. It fails if a compaction or a rotation happens at the same moment.
@@ -66,7 +66,7 @@ impl OpenLog {
     fn copy(
         &self,
         header: &FileHeader,
-        mut give: impl FnMut(Bytes) -> Result<(), GivenUp>,
+        mut give: impl FnMut(Bytes) -> Result<(), ReceiverDropped>,
     ) -> Result<u64, Ended> {
         let mut piece = header.encode();
         let (mut records, mut sequence) = (0, 1);
@@ -104,11 +104,12 @@ impl OpenLog {
         let expected_bytes = self.bytes();
         let (give, pieces) = mpsc::channel(1);
         tokio::task::spawn_blocking(move || {
-            let copied = self
-                .copy(&header, |piece| give.blocking_send(Ok(Some(piece))).map_err(|_| GivenUp));
+            let copied = self.copy(&header, |piece| {
+                give.blocking_send(Ok(Some(piece))).map_err(|_| ReceiverDropped)
+            });
             let last = match copied {
                 Ok(_) => Ok(None),
-                Err(Ended::GivenUp) => return,
+                Err(Ended::ReceiverDropped) => return,
                 Err(Ended::Unreadable(error)) => Err(error),
             };
             // A receiver that no longer waits is ignored.
@@ -118,17 +119,17 @@ impl OpenLog {
     }
 }
 
-/// The receiver does not want the rest.
-struct GivenUp;
+/// The receiver of the backup stream was dropped.
+struct ReceiverDropped;
 
 enum Ended {
-    GivenUp,
+    ReceiverDropped,
     Unreadable(LogError),
 }
 
-impl From<GivenUp> for Ended {
-    fn from(_: GivenUp) -> Self {
-        Self::GivenUp
+impl From<ReceiverDropped> for Ended {
+    fn from(_: ReceiverDropped) -> Self {
+        Self::ReceiverDropped
     }
 }
 

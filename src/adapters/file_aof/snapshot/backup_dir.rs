@@ -1,23 +1,24 @@
 //! `BackupDir`: a backup that is being written into a directory.
 //!
-//! It is written under the name of a draft, synced to disk, and read back as a start would read it. Only then does it
-//! get its name. So a file with that name is a complete backup, whatever was interrupted.
+//! It is written to a draft file, synced to disk, and read back as a starting node would read it. Only then is it
+//! renamed. So a file with the final name is always a complete backup, even after an interruption.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::adapters::file_aof::files::disk::is_full;
-use crate::adapters::file_aof::files::files::{
+use lally_formats::backup::{RDB_NAME, verify_rdb};
+use lally_formats::redis_files::is_from_redis;
+use lally_ports::LogError;
+
+use crate::files::disk::is_full;
+use crate::files::files::{
     DRAFT, FileHeader, FileKind, LogFiles, draft_of, failed, file_name, publish, sync_dir,
 };
-use crate::adapters::file_aof::read::reader::{corrupt, read_all};
-use crate::adapters::transfer::backup::{RDB_NAME, verify_rdb};
-use crate::adapters::transfer::redis_files::is_from_redis;
-use crate::ports::LogError;
+use crate::read::reader::{corrupt, read_all};
 
-/// Only the owner has access, because a backup holds users' data.
+/// The permissions of a backup. Only the owner has access, because it holds users' data.
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
@@ -42,11 +43,11 @@ pub struct BackupDir {
 /// A complete backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupWritten {
-    /// Its file.
+    /// The path of the backup file.
     pub path: PathBuf,
-    /// Records in it. For a partitioned cluster, these are keys.
+    /// The number of records in the backup. For a partitioned cluster, the number of keys.
     pub records: u64,
-    /// Its length.
+    /// The length of the backup file.
     pub bytes: u64,
 }
 
@@ -59,7 +60,7 @@ pub enum BackupError {
         /// The directory.
         dir: PathBuf,
     },
-    /// Another backup is being written into it.
+    /// Another backup is being written into the directory.
     #[error("another backup is being written into {dir}")]
     InUse {
         /// The directory.
@@ -210,9 +211,9 @@ fn io_error(path: &Path, error: io::Error) -> BackupError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::file_aof::files::format::{encode, encode_end};
-    use crate::domain::{NodeId, Timestamp};
-    use crate::ports::LogRecord;
+    use crate::files::format::{encode, encode_end};
+    use lally_domain::{NodeId, Timestamp};
+    use lally_ports::LogRecord;
 
     fn backup(records: u64) -> Vec<u8> {
         let header = FileHeader {
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_complete_has_its_name_and_what_is_cut_off_anywhere_leaves_nothing() {
+    fn complete_backup_is_published_and_truncated_one_is_removed() {
         let temp = tempfile::tempdir().unwrap();
         let bytes = backup(3);
         for length in 0..=bytes.len() {
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_holds_something_is_refused_and_a_left_over_draft_is_not() {
+    fn non_empty_directory_is_rejected_but_leftover_draft_is_ignored() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("b");
         let draft = dir.join("0000000000000001.snap.new");
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_snapshot_is_refused() {
+    fn data_that_is_not_a_snapshot_is_rejected() {
         let temp = tempfile::tempdir().unwrap();
         let mut segment = backup(1);
         segment[..8].copy_from_slice(b"LALLYLOG");

@@ -18,13 +18,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::adapters::file_aof::append::rotation::{NextSegment, SegmentDir};
-use crate::adapters::file_aof::files::files::{
+use lally_ports::{LogError, LogRecord, SnapshotEntries};
+
+use crate::append::rotation::{NextSegment, SegmentDir};
+use crate::files::files::{
     CreateError, FileKind, LogFiles, begin_draft, failed, file_name, kind_of, publish,
 };
-use crate::adapters::file_aof::files::format::{encode, encode_end};
-use crate::adapters::file_aof::files::watermarks::Watermarks;
-use crate::ports::{LogError, LogRecord, SnapshotEntries};
+use crate::files::format::{encode, encode_end};
+use crate::files::watermarks::Watermarks;
 
 /// How much is written at a time, and how much between two syncs. So the device always has something to do, and a
 /// sync of the log never waits for a whole snapshot.
@@ -33,7 +34,7 @@ const SYNC_EVERY_BYTES: u64 = 8 << 20;
 
 /// After each chunk, the thread sleeps as long as the chunk took, up to this maximum. A snapshot is not urgent, and
 /// other writes should hardly notice it.
-const LONGEST_REST: Duration = Duration::from_millis(100);
+const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Snapshot {
@@ -63,7 +64,7 @@ pub(crate) fn draft_snapshot(
         records: 0,
         bytes: 0,
         unsynced: 0,
-        rested: Instant::now(),
+        last_pause_end: Instant::now(),
         is_published: false,
     };
     draft.fill(marks, entries, stop)?;
@@ -84,7 +85,7 @@ pub(crate) fn remove_superseded(dir: &Path) {
 
 /// A snapshot that is being written. It is removed if it is dropped before it gets its final name.
 pub(crate) struct Draft {
-    /// Its final name.
+    /// The final path of the snapshot.
     name: PathBuf,
     path: PathBuf,
     file: File,
@@ -94,7 +95,7 @@ pub(crate) struct Draft {
     bytes: u64,
     unsynced: u64,
     /// When the last pause ended.
-    rested: Instant,
+    last_pause_end: Instant,
     is_published: bool,
 }
 
@@ -137,8 +138,8 @@ impl Draft {
             return Ok(());
         }
         self.write()?;
-        std::thread::sleep(self.rested.elapsed().min(LONGEST_REST));
-        self.rested = Instant::now();
+        std::thread::sleep(self.last_pause_end.elapsed().min(MAX_PAUSE));
+        self.last_pause_end = Instant::now();
         Ok(())
     }
 

@@ -4,12 +4,13 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use crate::adapters::file_aof::files::files::{FileKind, LogFiles, create, failed};
-use crate::adapters::file_aof::files::format::encode;
-use crate::adapters::file_aof::options::AofOptions;
-use crate::adapters::file_aof::read::reader::read_all;
-use crate::adapters::file_aof::read::source::log_dir;
-use crate::ports::{LogError, LogRecord, Replayed};
+use lally_ports::{LogError, LogRecord, Replayed};
+
+use crate::files::files::{FileKind, LogFiles, create, failed};
+use crate::files::format::encode;
+use crate::options::AofOptions;
+use crate::read::reader::read_all;
+use crate::read::source::log_dir;
 
 /// Copies the records of the log at `source` into a new log in the empty directory of the options, and syncs it to
 /// disk. `source` can be a segment, a snapshot, a directory of them, or a data directory, also of another node. It is

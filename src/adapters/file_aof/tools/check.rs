@@ -3,10 +3,11 @@
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use crate::adapters::file_aof::options::Owner;
-use crate::adapters::file_aof::read::source::LogSource;
-use crate::adapters::file_aof::read::walk::{DamagedRange, DamagedRanges, Step, walk};
-use crate::ports::LogError;
+use lally_ports::LogError;
+
+use crate::options::Owner;
+use crate::read::source::LogSource;
+use crate::read::walk::{DamagedRange, DamagedRanges, WalkStep, walk};
 
 /// The result of checking one log file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,13 +18,13 @@ pub struct FileReport {
     pub kind: &'static str,
     /// The number of valid records.
     pub records: u64,
-    /// How many of them are after the first damage.
+    /// The number of valid records after the first damage.
     pub records_behind: u64,
     /// The length of the file.
     pub bytes: u64,
     /// The torn tail, if there is one.
     pub torn: Option<DamagedRange>,
-    /// Damaged places.
+    /// The damaged ranges of the file.
     pub damaged_ranges: DamagedRanges,
 }
 
@@ -37,7 +38,7 @@ pub fn check_log(path: &Path, owner: Option<&Owner>) -> Result<Vec<FileReport>, 
     let mut reports: Vec<FileReport> = Vec::new();
     walk(&source, owner, &mut |step| {
         match step {
-            Step::File { path, kind, bytes } => reports.push(FileReport {
+            WalkStep::File { path, kind, bytes } => reports.push(FileReport {
                 path: path.to_owned(),
                 kind: kind.name(),
                 records: 0,
@@ -58,20 +59,20 @@ pub fn check_log(path: &Path, owner: Option<&Owner>) -> Result<Vec<FileReport>, 
 }
 
 impl FileReport {
-    /// Whether a node would refuse to start with it.
+    /// Whether the file is damaged, so that a node would refuse to start with it.
     pub const fn is_damaged(&self) -> bool {
         !self.damaged_ranges.is_empty()
     }
 
-    fn note(&mut self, step: Step<'_>) {
+    fn note(&mut self, step: WalkStep<'_>) {
         match step {
-            Step::Record(_) => {
+            WalkStep::Record(_) => {
                 self.records += 1;
                 self.records_behind += u64::from(self.is_damaged());
             }
-            Step::Damage(flaw) => self.damaged_ranges.note(flaw),
-            Step::Torn(flaw) => self.torn = Some(flaw),
-            Step::File { .. } => {}
+            WalkStep::Damage(flaw) => self.damaged_ranges.note(flaw),
+            WalkStep::Torn(flaw) => self.torn = Some(flaw),
+            WalkStep::File { .. } => {}
         }
     }
 }

@@ -3,9 +3,10 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use crate::adapters::file_aof::read::source::LogSource;
-use crate::adapters::file_aof::read::walk::{DamagedRange, Step, walk};
-use crate::ports::{LogError, LogRecord};
+use lally_ports::{LogError, LogRecord};
+
+use crate::read::source::LogSource;
+use crate::read::walk::{DamagedRange, WalkStep, walk};
 
 /// Passes the records of a log to the visitor in order, until it stops. `path` can be a file, a directory of files,
 /// or a data directory. Only one record is in memory at a time. Nothing is changed, and the node may be running.
@@ -21,13 +22,13 @@ pub fn dump_log(
     let source = LogSource::open(path)?;
     let (mut torn, mut damage) = (None, None);
     walk(&source, None, &mut |step| match step {
-        Step::File { .. } => ControlFlow::Continue(()),
-        Step::Record(record) => visit(record),
-        Step::Torn(flaw) => {
+        WalkStep::File { .. } => ControlFlow::Continue(()),
+        WalkStep::Record(record) => visit(record),
+        WalkStep::Torn(flaw) => {
             torn = Some(flaw);
             ControlFlow::Continue(())
         }
-        Step::Damage(flaw) => {
+        WalkStep::Damage(flaw) => {
             damage = Some(flaw);
             ControlFlow::Break(())
         }

@@ -2,24 +2,25 @@
 //!
 //! They become a new segment after the others. It gets its name only once it is complete and on disk, so an import
 //! happens as a whole or not at all. Replaying is merging, so no existing data is lost. Records that could bring a
-//! removed key back are left out. If the log has a horizon, the node held everything up to that time, and may have
+//! removed key back are left out. If the log has a GC watermark, the node held everything up to that time, and may have
 //! dropped the tombstone of the key since.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 
-use crate::adapters::file_aof::files::files::{
+use lally_domain::{InternalKey, Timestamp};
+use lally_ports::{LogError, LogRecord};
+
+use crate::files::files::{
     FileKind, LogFiles, begin_draft, create_dir, failed, file_name, publish,
 };
-use crate::adapters::file_aof::files::format::encode;
-use crate::adapters::file_aof::files::watermarks::Watermarks;
-use crate::adapters::file_aof::options::AofOptions;
-use crate::adapters::file_aof::read::owner::read_own;
-use crate::adapters::file_aof::read::reader::End;
-use crate::adapters::file_aof::read::tail::truncate_after_last_record;
-use crate::domain::{InternalKey, Timestamp};
-use crate::ports::{LogError, LogRecord};
+use crate::files::format::encode;
+use crate::files::watermarks::Watermarks;
+use crate::options::AofOptions;
+use crate::read::owner::read_own;
+use crate::read::reader::End;
+use crate::read::tail::truncate_after_last_record;
 
 /// An import in progress. If it is dropped before [`finish`](Self::finish), nothing was imported.
 #[derive(Debug)]
@@ -32,9 +33,9 @@ pub struct Import {
     record: Vec<u8>,
     /// The end of the last segment, if there is one.
     before: Option<End>,
-    /// The horizon of the node's log, if it has one.
-    horizon: Option<Timestamp>,
-    takes_horizons: bool,
+    /// The GC watermark of the node's log, if it has one.
+    gc_watermark: Option<Timestamp>,
+    takes_gc_watermarks: bool,
     imported: Imported,
 }
 
@@ -43,10 +44,10 @@ pub struct Import {
 pub struct Imported {
     /// Records that were added.
     pub records: u64,
-    /// Entries that were left out because they are not newer than the horizon.
-    pub behind_horizon: u64,
-    /// Horizons that were left out because they are from another node.
-    pub horizons: u64,
+    /// Entries that were left out because they are not newer than the GC watermark.
+    pub behind_gc_watermark: u64,
+    /// GC watermarks that were left out because they are from another node.
+    pub gc_watermarks: u64,
     /// The new segment. `None` if there was nothing to add.
     pub segment: Option<PathBuf>,
     /// The length of a torn tail that was truncated.
@@ -55,7 +56,7 @@ pub struct Imported {
 
 impl Import {
     /// Reads the log in the directory of the options and begins a new segment. The directory is created if it does
-    /// not exist. Horizons are imported only if the node has never run. Otherwise it may hold data that the horizon
+    /// not exist. GC watermarks are imported only if the node has never run. Otherwise it may hold data that the GC watermark
     /// of another node does not cover.
     ///
     /// # Errors
@@ -85,15 +86,15 @@ impl Import {
             sequence,
             record: header.encode(),
             before,
-            horizon: marks.horizon(),
-            takes_horizons: is_new_node && holds_nothing,
+            gc_watermark: marks.gc_watermark(),
+            takes_gc_watermarks: is_new_node && holds_nothing,
             imported: Imported::default(),
         };
         import.write()?;
         Ok(import)
     }
 
-    /// Adds a record, or leaves it out.
+    /// Adds a record. Skips it if it is not newer than the GC watermark, or if only a new node may import it.
     ///
     /// # Errors
     /// If it cannot be written to disk, or is a flush and the node is not new.
@@ -103,18 +104,18 @@ impl Import {
             LogRecord::Expunged { version, .. } | LogRecord::Restamped { version, .. } => {
                 Some(version.timestamp)
             }
-            LogRecord::ClockBound(_) | LogRecord::Horizon(_) => None,
+            LogRecord::ClockBound(_) | LogRecord::GcWatermark(_) => None,
         };
-        if stamp.is_some_and(|stamp| Some(stamp) <= self.horizon) {
-            self.imported.behind_horizon += 1;
+        if stamp.is_some_and(|stamp| Some(stamp) <= self.gc_watermark) {
+            self.imported.behind_gc_watermark += 1;
             return Ok(());
         }
-        if matches!(record, LogRecord::Horizon(_)) && !self.takes_horizons {
-            self.imported.horizons += 1;
+        if matches!(record, LogRecord::GcWatermark(_)) && !self.takes_gc_watermarks {
+            self.imported.gc_watermarks += 1;
             return Ok(());
         }
         if let Some(write) =
-            record.as_write().filter(|it| it.key.is_internal() && !self.takes_horizons)
+            record.as_write().filter(|it| it.key.is_internal() && !self.takes_gc_watermarks)
         {
             let reason = "the records contain a flush, which would remove the keys of this node, too; \
                 import them into an empty directory, start a node on it, and use `lally export`";
@@ -159,7 +160,8 @@ impl Import {
     }
 }
 
-/// Includes the number in the file name, because names decide the order, whatever the header says.
+/// The number of the segment after `last`. Also looks at the number in the file name, because names decide the
+/// order, whatever the header says.
 fn next_segment_number(last: &End) -> u64 {
     let name: Option<u64> = last.path.file_stem().and_then(|name| name.to_str()?.parse().ok());
     name.unwrap_or_default().max(last.header.number) + 1

@@ -1,23 +1,24 @@
 //! Copies the intact records of a damaged log into a new one.
 //!
-//! Anything may be missing: a value, a removal, a clock bound, a horizon. So the copy ends with two additional
+//! Anything may be missing: a value, a removal, a clock bound, a GC watermark. So the copy ends with two additional
 //! records:
 //!
 //! * a clock bound of the current time, in case one is lost;
-//! * a horizon of zero, if there was one. A horizon says that the node holds everything up to that time. This is no
+//! * a GC watermark of zero, if there was one. A GC watermark says that the node holds everything up to that time. This is no
 //!   longer true, and the node would refuse the lost entries when others send them.
 
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use crate::adapters::file_aof::files::files::{FileHeader, failed};
-use crate::adapters::file_aof::files::watermarks::Watermarks;
-use crate::adapters::file_aof::options::{AofOptions, Owner};
-use crate::adapters::file_aof::read::source::LogSource;
-use crate::adapters::file_aof::read::walk::{DamagedRange, DamagedRanges, Step, walk};
-use crate::adapters::file_aof::snapshot::install::LogCopy;
-use crate::domain::Timestamp;
-use crate::ports::{LogError, LogRecord};
+use lally_domain::Timestamp;
+use lally_ports::{LogError, LogRecord};
+
+use crate::files::files::{FileHeader, failed};
+use crate::files::watermarks::Watermarks;
+use crate::options::{AofOptions, Owner};
+use crate::read::source::LogSource;
+use crate::read::walk::{DamagedRange, DamagedRanges, WalkStep, walk};
+use crate::snapshot::install::LogCopy;
 
 /// The result of a repair.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -35,9 +36,9 @@ pub struct Salvaged {
 /// Which log is being repaired. In a copy, a snapshot without a segment after it is not considered damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Salvage {
-    /// The log of a node.
+    /// The node's own log.
     OwnLog,
-    /// Another log.
+    /// A copy of a log, such as a backup.
     Copy,
 }
 
@@ -65,23 +66,23 @@ pub fn salvage_log(
     let writer = (what == Salvage::OwnLog).then_some(&owner);
     walk(&source, writer, &mut |step| {
         match step {
-            Step::Record(record) => {
+            WalkStep::Record(record) => {
                 marks.raise(&record);
                 salvaged.records += 1;
                 copy.add(&record);
             }
-            Step::Damage(flaw) => {
+            WalkStep::Damage(flaw) => {
                 salvaged.lost_bytes += flaw.bytes.end - flaw.bytes.start;
                 salvaged.damaged_ranges.note(flaw);
             }
-            Step::Torn(flaw) => salvaged.torn = Some(flaw),
-            Step::File { .. } => {}
+            WalkStep::Torn(flaw) => salvaged.torn = Some(flaw),
+            WalkStep::File { .. } => {}
         }
         if copy.is_fine() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     copy.add(&LogRecord::ClockBound(now));
-    if marks.horizon().is_some() {
-        copy.add(&LogRecord::Horizon(Timestamp::ZERO));
+    if marks.gc_watermark().is_some() {
+        copy.add(&LogRecord::GcWatermark(Timestamp::ZERO));
     }
     copy.finish()?;
     Ok(salvaged)

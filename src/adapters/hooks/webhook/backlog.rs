@@ -7,6 +7,13 @@ use tokio::time::Instant;
 use super::event::Event;
 use super::outbox::Outbox;
 
+/// The changes that are queued or being delivered.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct QueueSize {
+    pub(super) changes: u64,
+    pub(super) bytes: u64,
+}
+
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
     pub(super) bytes: u64,
@@ -16,10 +23,10 @@ pub(super) struct Limits {
 /// Why a change was dropped.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Dropped {
-    /// A limit is reached.
+    /// The queue has reached one of its size limits.
     #[error("the queue is full")]
     Full,
-    /// The disk refused it.
+    /// Writing the change to the outbox failed.
     #[error("cannot write to the outbox: {0}")]
     Disk(#[from] std::io::Error),
 }
@@ -29,7 +36,7 @@ pub(super) enum Dropped {
 pub(super) struct Taken {
     pub(super) ticket: Ticket,
     pub(super) event: Event,
-    /// When it was queued. For an outbox, at the earliest when the node started.
+    /// When the change was queued. For a change that was loaded from an outbox, when the node started.
     pub(super) since: Instant,
 }
 
@@ -79,7 +86,7 @@ impl Backlog {
     }
 
     /// The number of changes that wait or are being delivered, and their size in bytes.
-    pub(super) fn size(&self) -> (u64, u64) {
+    pub(super) fn size(&self) -> QueueSize {
         match self {
             Self::Memory(memory) => memory.size(),
             Self::Disk(outbox) => outbox.size(),
@@ -126,15 +133,15 @@ impl MemoryBacklog {
         self.bytes -= self.in_flight.remove(&ticket).unwrap_or_default();
     }
 
-    fn size(&self) -> (u64, u64) {
-        ((self.waiting.len() + self.in_flight.len()) as u64, self.bytes)
+    fn size(&self) -> QueueSize {
+        QueueSize { changes: (self.waiting.len() + self.in_flight.len()) as u64, bytes: self.bytes }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{NodeId, Timestamp, Version};
+    use lally_domain::{NodeId, Timestamp, Version};
 
     fn event(at: u64, bytes: usize) -> Event {
         let version = Version::new(Timestamp::from_nanos(at), NodeId::new(7));
@@ -142,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_being_delivered_counts_until_it_is_done_with() {
+    fn in_flight_changes_count_toward_limit_until_done() {
         let weight = event(0, 10).weight();
         let limits = Limits { bytes: 2 * weight, changes: 10 };
         let mut backlog = Backlog::Memory(MemoryBacklog::new(limits));
@@ -152,14 +159,14 @@ mod tests {
         let first = backlog.take().unwrap();
         assert_eq!(first.event, event(1, 10));
         assert!(backlog.put(event(3, 10), false).is_err());
-        assert_eq!(backlog.size(), (2, 2 * weight));
+        assert_eq!(backlog.size(), QueueSize { changes: 2, bytes: 2 * weight });
         backlog.done(first.ticket);
         backlog.put(event(3, 10), false).unwrap();
         assert_eq!(backlog.take().unwrap().event, event(2, 10));
     }
 
     #[test]
-    fn changes_without_bytes_to_speak_of_are_counted() {
+    fn empty_changes_count_toward_change_limit() {
         let mut backlog = MemoryBacklog::new(Limits { bytes: u64::MAX, changes: 2 });
         for at in 0..2 {
             backlog.put(event(at, 0)).unwrap();

@@ -1,19 +1,19 @@
 //! `Event`: a change in the form that is sent to the receiver.
 
 use bytes::Bytes;
+use lally_domain::{NodeId, Version};
+use lally_formats::entry_json::{JsonBytes, JsonValue, time_text};
+use lally_ports::{OpKind, Operation};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::adapters::entry_json::{JsonBytes, JsonValue, time_text};
-use crate::domain::{NodeId, Version};
-use crate::ports::{OpKind, Operation};
 
 /// The memory that a waiting event needs in addition to its body.
 const OVERHEAD: u64 = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Event {
-    /// Identifies the change: the version that was written. For a removal, a hash of the key is mixed into its node.
+    /// Identifies the change: the version that was written. For a removal, a hash of the key is mixed into the node
+    /// id.
     pub(super) version: Version,
     /// The body, in JSON.
     pub(super) body: Bytes,
@@ -50,7 +50,7 @@ impl EventTemplate {
     pub(super) fn event(&self, change: &Operation) -> Option<Event> {
         let version = change.version.filter(|_| change.kind != OpKind::Get)?;
         let member = change.key.member();
-        // A floor or a flush removes many with one version.
+        // A range tombstone or a flush removes many keys with one version.
         let which = if change.kind == OpKind::Remove { xxh3_64(change.key.stored()) } else { 0 };
         let identity = Version { node: NodeId::new(version.node.as_u64() ^ which), ..version };
         let body = Body {
@@ -72,7 +72,7 @@ impl EventTemplate {
 }
 
 impl Event {
-    /// The same for each delivery of a change, and different for every change.
+    /// The id of the change. It is unique, and stays the same when the delivery is retried.
     pub(super) fn id(&self) -> String {
         id(self.version)
     }
@@ -90,8 +90,8 @@ fn id(version: Version) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{Key, NodeId, Timestamp, Value};
-    use crate::ports::Origin;
+    use lally_domain::{Key, NodeId, Timestamp, Value};
+    use lally_ports::Origin;
 
     fn change(kind: OpKind, value: Option<&str>) -> Operation {
         let version = Version::new(Timestamp::from_nanos(1_500_000_000), NodeId::new(10));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_says_what_changed_and_the_value_if_it_is_wanted() {
+    fn event_describes_change_and_includes_value_only_if_enabled() {
         let id = "0000000059682f00-000000000000000a";
         let expected = format!(
             r#"{{"id":"{id}","webhook":"search","cluster":"lally","node":"000000000000000a","kind":"add","key":"a \"b\"\n","timestamp":"1970-01-01T00:00:01.500000000Z","value":"v"}}"#
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_and_a_change_that_has_no_version_are_no_events() {
+    fn reads_and_unversioned_changes_produce_no_event() {
         assert_eq!(source(true).event(&change(OpKind::Get, None)), None);
         let unversioned = Operation { version: None, ..change(OpKind::Add, Some("v")) };
         assert_eq!(source(true).event(&unversioned), None);

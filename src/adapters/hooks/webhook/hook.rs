@@ -8,19 +8,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use axum::http::Uri;
+use hyper::Uri;
+use lally_domain::{KeyFilter, Timestamp};
+use lally_ports::{Clock, DeliveryStats, Effect, Hook, OpKind, Operation, Origin};
 use tokio_rustls::rustls::ClientConfig;
 
-use crate::domain::KeyFilter;
-use crate::domain::Timestamp;
-use crate::ports::{Clock, DeliveryStats, Effect, Hook, OpKind, Operation, Origin};
-
 use super::backlog::{Backlog, Limits, MemoryBacklog};
-use super::connection::Target;
 use super::event::EventTemplate;
 use super::outbox::{Outbox, OutboxError};
 use super::sender::{Delivery, Sender, Shared, count};
 use super::signature::Secret;
+use super::target::Target;
 
 /// The options of a webhook.
 #[derive(Debug, Clone)]
@@ -35,15 +33,15 @@ pub struct WebhookOptions {
     pub secret: Secret,
     /// How to verify the receiver's certificate. Required for `https`.
     pub trust: Option<Arc<ClientConfig>>,
-    /// Which keys it applies to.
+    /// The keys whose changes are sent.
     pub keys: KeyFilter,
-    /// Which operations it applies to.
+    /// The kinds of operations that are sent.
     pub kinds: Vec<OpKind>,
     /// Whether values are sent.
     pub values: bool,
     /// The timeout of one attempt.
     pub timeout: Duration,
-    /// The number of requests at a time, at least one.
+    /// The maximum number of requests in flight, at least one.
     pub parallel: usize,
     /// How long the delivery of a change is retried.
     pub give_up_after: Duration,
@@ -107,7 +105,7 @@ impl WebhookHook {
     }
 }
 
-/// Delivery has its own runtime, so a slow receiver does not affect requests.
+/// Starts the delivery thread. It has its own runtime, so a slow receiver does not affect requests.
 fn start_thread(sender: Sender) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let thread = std::thread::Builder::new().name("webhook".to_owned());

@@ -4,7 +4,6 @@
 //! them on a thread of its own, and `retry` decides when to try again. Nothing here blocks the thread of a request.
 
 mod backlog;
-mod connection;
 mod event;
 mod hook;
 mod outbox;
@@ -12,6 +11,7 @@ mod record;
 mod retry;
 mod sender;
 mod signature;
+mod target;
 
 pub use hook::{WebhookHook, WebhookOptions};
 pub use outbox::OutboxError;

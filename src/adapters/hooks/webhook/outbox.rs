@@ -23,19 +23,20 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use lally_domain::{Timestamp, Version};
 use rustix::io::Errno;
 use tokio::time::Instant;
 
-use crate::domain::{Timestamp, Version};
-
-use super::backlog::{Dropped, Limits, Taken, Ticket};
+use super::backlog::{Dropped, Limits, QueueSize, Taken, Ticket};
 use super::event::Event;
-use super::record::{self, Mark};
+use super::record;
+use super::record::Mark;
 
 const MARK: &str = "mark";
 const EXTENSION: &str = "outbox";
 
-/// The outbox is divided into this many segments, so at most one part in this many is kept longer than necessary.
+/// The size limit of the outbox is divided into this many segments. So at most one such share is kept longer than
+/// necessary.
 const SEGMENTS: u64 = 16;
 
 /// A restart searches the log from this long before the latest change.
@@ -56,7 +57,7 @@ pub struct OutboxError {
 struct Segment {
     number: u64,
     bytes: u64,
-    /// The timestamp of the latest change in it.
+    /// The timestamp of the latest change in the segment.
     newest: Timestamp,
 }
 
@@ -73,13 +74,13 @@ pub(super) struct Outbox {
     limits: Limits,
     /// The segment files. The last one is the newest.
     segments: VecDeque<Segment>,
-    /// The last segment, if it was created since the node started.
+    /// The last segment, open for appending. Only set if it was created since the node started.
     writer: Option<File>,
     reader: Option<(u64, File)>,
     waiting: VecDeque<Waiting>,
     /// Changes that are being delivered, with their lengths.
     in_flight: BTreeSet<(Ticket, usize)>,
-    /// The length of all waiting changes and those that are being delivered.
+    /// The total length of the pending changes, including those in flight.
     bytes: u64,
     mark_file: File,
     mark: Mark,
@@ -198,8 +199,8 @@ impl Outbox {
         self.remove_finished();
     }
 
-    pub(super) fn size(&self) -> (u64, u64) {
-        ((self.waiting.len() + self.in_flight.len()) as u64, self.bytes)
+    pub(super) fn size(&self) -> QueueSize {
+        QueueSize { changes: (self.waiting.len() + self.in_flight.len()) as u64, bytes: self.bytes }
     }
 
     /// Moves the mark to the first change that is not done, and removes segments before it.
@@ -371,7 +372,7 @@ fn numbers_in(dir: &Path) -> io::Result<Vec<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::NodeId;
+    use lally_domain::NodeId;
 
     const LIMITS: Limits = Limits { bytes: 16 << 10, changes: 1_000 };
     const MINUTE: u64 = LOOK_BACK_NS;
@@ -407,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_done_with_is_there_in_the_next_life() {
+    fn undelivered_changes_survive_restart() {
         let dir = tempfile::tempdir().unwrap();
         let mut outbox = open(&dir);
         for at in 10..15 {
@@ -418,7 +419,7 @@ mod tests {
         outbox.done(taken[1].ticket);
         drop(outbox);
         let mut outbox = open(&dir);
-        assert_eq!(outbox.size().0, 5);
+        assert_eq!(outbox.size().changes, 5);
         let first = outbox.take().unwrap();
         assert_eq!(stamp(&first), 10);
         outbox.done(first.ticket);
@@ -428,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_that_are_done_with_are_removed_after_a_minute() {
+    fn delivered_segments_are_removed_after_one_minute() {
         let dir = tempfile::tempdir().unwrap();
         let mut outbox = open(&dir);
         for round in 1..20 {
@@ -441,11 +442,11 @@ mod tests {
         outbox.put(&event(99 * MINUTE), false).unwrap();
         assert_eq!(drain(&mut outbox).len(), 1);
         assert!(files(&dir) <= 2);
-        assert_eq!(outbox.size(), (0, 0));
+        assert_eq!(outbox.size(), QueueSize::default());
     }
 
     #[test]
-    fn segments_that_are_done_with_take_half_of_the_room_at_most() {
+    fn delivered_segments_take_at_most_half_of_limit() {
         let dir = tempfile::tempdir().unwrap();
         let mut outbox = open(&dir);
         for at in 0..500 {
@@ -466,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_outbox_takes_nothing_until_something_was_delivered() {
+    fn full_outbox_rejects_changes_until_some_are_delivered() {
         let dir = tempfile::tempdir().unwrap();
         let mut outbox = open(&dir);
         let taken = (0..1_000).take_while(|at| outbox.put(&event(*at), false).is_ok()).count();
@@ -484,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_counted_too() {
+    fn outbox_enforces_change_limit() {
         let dir = tempfile::tempdir().unwrap();
         let limits = Limits { bytes: 1 << 20, changes: 2 };
         let mut outbox = Outbox::open(dir.path(), limits, Timestamp::ZERO).unwrap();
@@ -495,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_outbox_resumes_from_now_and_an_old_one_a_minute_before_its_latest() {
+    fn resumes_from_now_if_new_else_one_minute_before_latest_change() {
         let dir = tempfile::tempdir().unwrap();
         let mut outbox = open(&dir);
         assert_eq!(outbox.resumes_from().as_nanos(), 5);
@@ -511,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_log_tells_of_again_is_put_in_once() {
+    fn changes_replayed_from_log_are_deduplicated() {
         let dir = tempfile::tempdir().unwrap();
         let mut outbox = open(&dir);
         outbox.put(&event(10), false).unwrap();
@@ -528,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_costs_what_it_hit_and_is_counted() {
+    fn damaged_record_is_skipped_and_counted() {
         let dir = tempfile::tempdir().unwrap();
         let mut outbox = open(&dir);
         for at in 10..14 {
@@ -551,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_was_not_finished_is_passed_over() {
+    fn torn_record_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let mut outbox = open(&dir);
         outbox.put(&event(10), false).unwrap();
@@ -566,29 +567,29 @@ mod tests {
     }
 
     #[test]
-    fn an_outbox_of_which_nothing_can_be_read_resumes_from_now() {
+    fn unreadable_outbox_resumes_from_now() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(MARK), "no mark").unwrap();
         fs::write(dir.path().join("0000000000000000.outbox"), "no segment").unwrap();
         let mut outbox = open(&dir);
-        assert_eq!((outbox.resumes_from().as_nanos(), outbox.size()), (5, (0, 0)));
+        assert_eq!((outbox.resumes_from().as_nanos(), outbox.size()), (5, QueueSize::default()));
         outbox.put(&event(10), false).unwrap();
         assert_eq!(drain(&mut outbox), [10]);
     }
 
     #[test]
-    fn only_a_limit_on_open_files_is_waited_out() {
+    fn only_too_many_open_files_error_is_retried() {
         for (errno, waits) in [(Errno::MFILE, true), (Errno::NFILE, true), (Errno::IO, false)] {
             assert_eq!(is_out_of_files(&errno.into()), waits);
         }
     }
 
     #[test]
-    fn a_disk_that_takes_nothing_is_a_drop_and_no_panic() {
+    fn write_error_drops_change_without_panic() {
         let dir = tempfile::tempdir().unwrap();
         let mut outbox = open(&dir);
         fs::remove_dir_all(dir.path()).unwrap();
         assert!(matches!(outbox.put(&event(1), false), Err(Dropped::Disk(_))));
-        assert_eq!(outbox.size(), (0, 0));
+        assert_eq!(outbox.size(), QueueSize::default());
     }
 }

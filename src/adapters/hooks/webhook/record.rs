@@ -12,12 +12,11 @@
 //! which segment and offset all changes are done, and from which timestamp on a restart searches the log for missed
 //! changes.
 //!
-//! The four letters let a reader find the next record after damage. A record counts only if its checksum is right, so
-//! the same letters in a body do no harm.
+//! The four magic bytes let a reader find the next record after damage. A record counts only if its checksum is
+//! right, so the same bytes in a body do no harm.
 
 use bytes::Bytes;
-
-use crate::domain::{NodeId, Timestamp, Version};
+use lally_domain::{NodeId, Timestamp, Version};
 
 use super::event::Event;
 
@@ -27,7 +26,8 @@ const MARK: [u8; 4] = *b"LOM1";
 const FRAME: usize = 12;
 const VERSION: usize = 16;
 
-/// No body is longer. JSON can take six bytes for each byte of the longest member and value, and there are other fields.
+/// The maximum payload length. JSON can take six bytes for each byte of the longest member and value, and there
+/// are other fields.
 const MAX_PAYLOAD: usize = 1 << 30;
 
 /// Where an outbox continues: the first change that is not done, and the time from which the log is searched.
@@ -106,24 +106,24 @@ pub(super) fn scan(bytes: &[u8]) -> Scanned {
 /// The distance to the next possible record.
 fn distance_to_next_magic(bytes: &[u8]) -> usize {
     let behind = bytes.get(1..).unwrap_or_default();
-    let next = behind.windows(RECORD.len()).position(|letters| letters == RECORD);
+    let next = behind.windows(RECORD.len()).position(|magic| magic == RECORD);
     next.map_or(bytes.len(), |at| at + 1)
 }
 
-fn framed(letters: [u8; 4], payload: &[u8]) -> Vec<u8> {
+fn framed(magic: [u8; 4], payload: &[u8]) -> Vec<u8> {
     // No event is nearly that long: see `MAX_PAYLOAD`.
     let length = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_le_bytes();
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&length), payload);
     let mut bytes = Vec::with_capacity(FRAME + payload.len());
-    bytes.extend(letters);
+    bytes.extend(magic);
     bytes.extend(length);
     bytes.extend(checksum.to_le_bytes());
     bytes.extend_from_slice(payload);
     bytes
 }
 
-fn unframed(letters: [u8; 4], bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let bytes = bytes.strip_prefix(&letters)?;
+fn unframed(magic: [u8; 4], bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let bytes = bytes.strip_prefix(&magic)?;
     let (length, bytes) = bytes.split_first_chunk::<4>()?;
     let (checksum, bytes) = bytes.split_first_chunk::<4>()?;
     let payload_bytes = usize::try_from(u32::from_le_bytes(*length)).ok()?;
@@ -157,7 +157,7 @@ mod tests {
 
     /// Three records, and where each ends.
     fn segment() -> (Vec<u8>, [usize; 3]) {
-        // The letters that begin a record can also be in a body.
+        // The magic bytes that begin a record can also be in a body.
         let events = [event(1, "one"), event(2, "LOB1 and LOB1"), event(3, "")];
         let mut bytes = Vec::new();
         let ends = events.map(|event| {
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_and_a_mark_come_back_as_they_were() {
+    fn event_and_mark_round_trip() {
         let event = event(u64::MAX, "body");
         assert_eq!(decode(&encode(&event)), Some(event.clone()));
         assert_eq!(decode(&[encode(&event), vec![0]].concat()), None);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_cut_anywhere_holds_the_records_before_the_cut() {
+    fn truncated_segment_keeps_earlier_records() {
         let (bytes, ends) = segment();
         for cut in 0..=bytes.len() {
             let scanned = scan(&bytes[..cut]);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bit_that_flipped_costs_the_record_that_it_is_in() {
+    fn flipped_bit_loses_only_its_record() {
         let (bytes, ends) = segment();
         for bit in 0..bytes.len() * 8 {
             let mut bytes = bytes.clone();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_segment_are_no_records() {
+    fn garbage_yields_no_records() {
         let garbage: Vec<u8> = (0..4_096_u32).map(|n| (n * 7 % 251) as u8).collect();
         assert!(scan(&garbage).records.is_empty());
         assert_eq!(scan(&[]), Scanned::default());

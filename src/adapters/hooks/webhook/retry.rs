@@ -1,11 +1,11 @@
-//! What a response means, and when to try again: decisions without a clock.
+//! Retry policy: what a response status means, and how long to wait before a retry. It does not read a clock.
 
 use std::time::Duration;
 
 /// The delay after the first failure. Each further failure doubles it.
 const FIRST: Duration = Duration::from_millis(200);
 
-/// The longest delay. A receiver that is back may have to wait this long for missed changes.
+/// The maximum delay between retries. A receiver that has recovered may wait this long for missed changes.
 const LONGEST: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,12 +14,12 @@ pub(super) enum DeliveryResult {
     Delivered,
     /// The receiver will never accept the change, so there is no retry.
     Refused,
-    /// The receiver may accept it later.
+    /// The receiver may accept the change later, so it is retried.
     Again,
 }
 
-/// Interprets a status. Redirects are not followed, because they may lead anywhere. They are retried, because
-/// somebody may correct the mistake.
+/// Classifies an HTTP status. Redirects are not followed, because they may lead anywhere. They are retried,
+/// because an operator may fix the receiver.
 pub(super) const fn judge(status: u16) -> DeliveryResult {
     match status {
         200..=299 => DeliveryResult::Delivered,
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_refusals_for_good_are_not_repeated() {
+    fn only_permanent_errors_are_not_retried() {
         for status in [200, 201, 204, 299] {
             assert_eq!(judge(status), DeliveryResult::Delivered, "{status}");
         }
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_double_up_to_a_bound_and_keep_half_of_it_at_least() {
+    fn backoff_doubles_up_to_maximum_with_at_most_half_jitter() {
         let ms = |failures| wait_after(failures, 0.0).as_millis();
         assert_eq!([ms(1), ms(2), ms(3), ms(8)], [200, 400, 800, 25_600]);
         for failures in [9, 31, 32, 33, u32::MAX] {

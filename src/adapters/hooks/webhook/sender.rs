@@ -5,30 +5,31 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use axum::http::{Request, Response, header};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
+use hyper::{Request, Response, header};
+use lally_clients::http_client::HttpClient;
+use lally_ports::Clock;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::ports::Clock;
-
-use super::backlog::{Backlog, Taken, Ticket};
-use super::connection::{Target, WebhookConnection};
+use super::backlog::{Backlog, QueueSize, Taken, Ticket};
 use super::event::Event;
 use super::retry::{DeliveryResult, judge, wait_after};
-use super::signature::{self, Secret};
+use super::signature;
+use super::signature::Secret;
+use super::target::Target;
 
 /// How much of a response is read, and for how long, so that the connection can be reused.
-const ANSWER_BYTES: usize = 64 << 10;
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The delay before a change is read again if there were too many open files.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 const DELIVERY: &str = "lally-delivery";
 const AGENT: &str = concat!("lally/", env!("CARGO_PKG_VERSION"));
@@ -97,7 +98,7 @@ impl Shared {
     pub(super) fn with_backlog<T>(&self, work: impl FnOnce(&mut Backlog) -> T) -> T {
         let mut backlog = self.backlog.lock();
         let done = work(&mut backlog);
-        let (changes, bytes) = backlog.size();
+        let QueueSize { changes, bytes } = backlog.size();
         self.waits.changes.store(changes, Ordering::Relaxed);
         self.waits.bytes.store(bytes, Ordering::Relaxed);
         self.waits.damaged.store(backlog.damaged(), Ordering::Relaxed);
@@ -109,10 +110,10 @@ impl Shared {
 
     /// Waits until the queue is empty, up to this limit. Returns how many changes are left.
     pub(super) fn wait_idle(&self, within: Duration) -> u64 {
-        let busy = |backlog: &mut Backlog| backlog.size().0 > 0;
+        let busy = |backlog: &mut Backlog| backlog.size().changes > 0;
         let mut backlog = self.backlog.lock();
         self.idle.wait_while_for(&mut backlog, busy, within);
-        backlog.size().0
+        backlog.size().changes
     }
 }
 
@@ -120,7 +121,7 @@ pub(super) struct Sender {
     delivery: Delivery,
     shared: Arc<Shared>,
     /// Idle connections.
-    free: Mutex<Vec<WebhookConnection>>,
+    free: Mutex<Vec<HttpClient>>,
     /// Whether the last attempt failed.
     is_failing: AtomicBool,
 }
@@ -147,12 +148,12 @@ impl Sender {
                     self.shared.with_backlog(|backlog| backlog.done(ticket));
                 }
                 () = self.shared.wake.notified() => {}
-                () = sleep(LOOK_AGAIN) => {}
+                () = sleep(READ_RETRY_DELAY) => {}
             }
         }
     }
 
-    /// Sends a change until it is delivered, refused or given up.
+    /// Sends a change until it is delivered or rejected, or its retry time has run out.
     async fn deliver(&self, taken: Taken) -> Ticket {
         let Taken { ticket, event, since } = taken;
         let (counts, webhook) = (&self.shared.counts, self.delivery.name.as_str());
@@ -213,7 +214,7 @@ impl Sender {
         self.keep(connection, response).await;
         let verdict = judge(status);
         if verdict != DeliveryResult::Again {
-            self.note_answer();
+            self.note_response();
         }
         match verdict {
             DeliveryResult::Delivered => Ok(()),
@@ -222,16 +223,12 @@ impl Sender {
         }
     }
 
-    async fn send(
-        &self,
-        event: &Event,
-        id: &str,
-    ) -> io::Result<(WebhookConnection, Response<Incoming>)> {
+    async fn send(&self, event: &Event, id: &str) -> io::Result<(HttpClient, Response<Incoming>)> {
         let Delivery { target, secret, clock, .. } = &self.delivery;
         let free = self.free.lock().pop().filter(|connection| !connection.is_closed());
         let mut connection = match free {
             Some(connection) => connection,
-            None => WebhookConnection::to(target).await?,
+            None => HttpClient::connect(&target.remote).await?,
         };
         let now = clock.now().as_nanos() / 1_000_000_000;
         let request = Request::post(&target.path)
@@ -246,8 +243,8 @@ impl Sender {
     }
 
     /// Reads the rest of the response and ignores it, so that the connection can be reused.
-    async fn keep(&self, connection: WebhookConnection, response: Response<Incoming>) {
-        let body = Limited::new(response.into_body(), ANSWER_BYTES).collect();
+    async fn keep(&self, connection: HttpClient, response: Response<Incoming>) {
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect();
         if let Ok(Ok(_)) = timeout(RESPONSE_TIMEOUT, body).await {
             self.free.lock().push(connection);
         }
@@ -261,7 +258,7 @@ impl Sender {
         }
     }
 
-    fn note_answer(&self) {
+    fn note_response(&self) {
         if self.is_failing.swap(false, Ordering::Relaxed) {
             tracing::info!(webhook = self.delivery.name.as_str(), "webhook delivery recovered");
         }
@@ -270,8 +267,8 @@ impl Sender {
 
 /// Why an attempt failed.
 enum DeliveryError {
-    /// There is no retry.
+    /// The receiver rejected the change permanently, with this status. It is not retried.
     Refused(u16),
-    /// It will be tried again.
+    /// A temporary failure. The change is retried.
     Again(String),
 }

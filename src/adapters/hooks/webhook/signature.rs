@@ -17,10 +17,10 @@ use ring::hmac;
 /// The name of the header.
 pub(super) const HEADER: &str = "lally-signature";
 
-/// Shorter secrets can be guessed.
+/// The minimum length of a secret. Shorter ones can be guessed.
 const MIN_BYTES: usize = 16;
 
-/// No secret is longer, but a device or a log given by mistake is.
+/// The maximum length of a secret. It guards against reading a device or a log that was given by mistake.
 const MAX_BYTES: usize = 4_096;
 
 /// A secret that signs requests. All clones change when it is replaced.
@@ -31,7 +31,7 @@ impl Secret {
     /// Reads the secret from a file. White space at both ends is ignored.
     ///
     /// # Errors
-    /// What is wrong with the file. The message has nothing of its contents.
+    /// What is wrong with the file. The message never contains any of its contents.
     pub fn read(path: &Path) -> Result<Self, String> {
         let says = |wrong: &dyn fmt::Display| format!("{}: {wrong}", path.display());
         let mut bytes = Vec::new();
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_is_what_openssl_says() {
+    fn signature_matches_openssl() {
         // printf '1500000000.{"a":1}' | openssl dgst -sha256 -hmac 0123456789abcdef
         let secret = Secret::new(b"0123456789abcdef");
         assert_eq!(
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_that_is_replaced_is_replaced_everywhere() {
+    fn replacing_secret_updates_all_clones() {
         let (secret, new) = (Secret::new(b"0123456789abcdef"), Secret::new(b"fedcba9876543210"));
         let used = secret.clone();
         assert_ne!(used.sign(1, b"b"), new.sign(1, b"b"));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_read_without_its_line_break_and_never_shown() {
+    fn secret_is_trimmed_and_never_printed() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("secret");
         std::fs::write(&file, "0123456789abcdef\n").unwrap();

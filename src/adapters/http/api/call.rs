@@ -1,4 +1,4 @@
-//! `Call`: an authorized request, as its handler gets it. Calls on one key take a shorter way, in `http_api`.
+//! `Call`: an authorized request, as its handler gets it. Single-key requests take a faster path, in `http_api`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,14 +8,16 @@ use axum::extract::Request;
 use axum::http::Response;
 use axum::http::request::Parts;
 use futures_util::future::BoxFuture;
+use lally_clients::access::AuthorizedClient;
+use lally_clients::errors::ApiError;
+use lally_clients::stats::metrics::ClientCall;
 
-use crate::adapters::clients::access::AuthorizedClient;
-use crate::adapters::clients::errors::ApiError;
-use crate::adapters::clients::metrics::ClientCall;
-use crate::adapters::http::json::render::{self, ResponseBody};
-use crate::adapters::http::request::body::{self, HeldBody, SharedBody};
-use crate::adapters::http::request::guard::RequiredAccess;
-use crate::adapters::http::request::identity::RequestIdentity;
+use crate::json::render;
+use crate::json::render::ResponseBody;
+use crate::request::body;
+use crate::request::body::{HeldBody, SharedBody};
+use crate::request::guard::RequiredAccess;
+use crate::request::identity::RequestIdentity;
 
 use super::http_api::HttpApi;
 
@@ -48,7 +50,9 @@ impl Call {
                 let call = Self { http: Arc::clone(&http), client, head, body: rest.clone() };
                 handler(call).await.unwrap_or_else(|error| render::refusal(&error).map(Body::new))
             }
-            Err(error) => http.answer(ClientCall::Other, async { Err(error) }).await.map(Body::new),
+            Err(error) => {
+                http.respond(ClientCall::Other, async { Err(error) }).await.map(Body::new)
+            }
         };
         if !response.status().is_success() {
             body::linger(&headers, rest, None, http.options.body_read_timeout());

@@ -1,26 +1,26 @@
-//! Parses the calls on data, and carries them out.
+//! Parses and executes requests that read or write one key.
 
 use axum::http::Response;
 use axum::http::request::Parts;
+use lally_clients::errors::ApiError;
+use lally_clients::stats::metrics::ClientCall;
+use lally_domain::TraceContext;
+use lally_ports::{Answer, ClientApi, Consistency, OpKind, RequestOptions, Verdict};
 
-use crate::adapters::clients::errors::ApiError;
-use crate::adapters::clients::metrics::ClientCall;
-use crate::adapters::http::json::fields::{Action, DataRequest};
-use crate::adapters::http::json::render::ResponseBody;
-use crate::adapters::http::json::{fields, render};
-use crate::domain::TraceContext;
-use crate::ports::{Answer, ClientApi, Consistency, OpKind, RequestOptions, Verdict};
+use crate::json::fields::{Action, DataRequest};
+use crate::json::render::ResponseBody;
+use crate::json::{fields, render};
 
 use super::raw_values;
 
-/// The answer to a write does not repeat a longer value. Only requests with the limits of Redis have one.
+/// The response to a write does not echo values longer than this. Only requests with Redis limits can have them.
 const MAX_REPEATED_BYTES: usize = 16 << 20;
 
-/// A call on data.
+/// The kind of a request that reads or writes one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DataCall {
     pub(crate) kind: OpKind,
-    /// Whether the value is sent as it is, and not in JSON.
+    /// Whether the value is sent as raw bytes instead of in JSON.
     pub(crate) is_raw: bool,
 }
 
@@ -38,8 +38,8 @@ impl DataRequest {
         }
     }
 
-    /// Carries the request out. `is_raw` says in what form the client gets a value.
-    pub(crate) async fn carry_out(
+    /// Executes the request. `is_raw` selects whether the client gets the value as raw bytes or in JSON.
+    pub(crate) async fn execute(
         self,
         api: &dyn ClientApi,
         is_raw: bool,
@@ -56,16 +56,16 @@ impl DataRequest {
         };
         let (key, mut answer) = (&self.key, answer.await?);
         if call == ClientCall::Add {
-            // A client that sends a value as it is does not want it back in JSON.
+            // A client that sends a raw value does not want it back in JSON.
             answer.value.take_if(|value| is_raw || value.as_bytes().len() > MAX_REPEATED_BYTES);
         }
         let response = match (call, self.options.consistency, answer.verdict) {
-            (ClientCall::Get, ..) if is_raw => raw_values::answer(&answer)?,
+            (ClientCall::Get, ..) if is_raw => raw_values::respond(&answer)?,
             (ClientCall::Expire, ..) => render::expiry(key, &answer),
             (_, Consistency::Confirmed, Verdict::Partial) => {
-                render::answer(key, &answer, &render::unconfirmed(&answer), is_plain)
+                render::respond(key, &answer, &render::unconfirmed(&answer), is_plain)
             }
-            _ => render::answer(key, &answer, &render::message(call, key, &answer), is_plain),
+            _ => render::respond(key, &answer, &render::message(call, key, &answer), is_plain),
         };
         Ok((answer, response))
     }

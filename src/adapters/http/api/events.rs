@@ -5,18 +5,17 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
+use lally_clients::reply_budget::ReplyBudget;
 
-use crate::adapters::clients::reply_budget::ReplyBudget;
-
-/// How often something is sent at least. Proxies close connections that are silent for a minute.
+/// The maximum time between two messages. Proxies close connections that are silent for a minute.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(15);
 
-/// After this time, the client has to connect again. Its token may have been revoked.
+/// The maximum duration of an event stream. The client must then reconnect, since its token may have been revoked.
 const MAX_AGE: Duration = Duration::from_secs(3_600);
 
 /// Sends an [`Sse`](axum::response::Sse). It ends after [`MAX_AGE`], or if there is no memory for an event.
 pub(super) fn respond(events: impl IntoResponse, budget: ReplyBudget) -> Response {
-    // Without the second header, nginx would collect events.
+    // Without the second header, nginx would buffer events.
     let headers = [("cache-control", "no-store"), ("x-accel-buffering", "no")];
     (headers, events).into_response().map(|body| {
         let events = body.into_data_stream().take_until(tokio::time::sleep(MAX_AGE));

@@ -1,27 +1,27 @@
-//! `GET /history`: adds up the samples of the members to the last hour of the cluster.
+//! `GET /history`: sums up the samples of all nodes into the cluster's statistics for the last hour.
 
 #![expect(clippy::cast_precision_loss, reason = "counts of a few seconds, for charts")]
 
 use std::collections::BTreeMap;
 
+use lally_clients::errors::ApiError;
+use lally_clients::stats::history::{INTERVAL_MS, KEPT_MS, Sample};
+use lally_clients::stats::metrics::{BOUNDS, ClientCall};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::adapters::clients::errors::ApiError;
-use crate::adapters::clients::history::{INTERVAL_MS, KEPT_MS, Sample};
-use crate::adapters::clients::metrics::{BOUNDS, ClientCall};
-use crate::adapters::http::json::render::success;
+use crate::json::render::success;
 
 use super::call::{Call, Reply};
 use super::watch::parameters;
 
-/// A younger point is left out, because some members may not have taken their sample yet.
+/// Points younger than this are left out, because some nodes may not have taken their sample yet.
 const MIN_AGE_MS: i64 = 1_000;
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct History<'a> {
     interval_ms: i64,
-    /// The oldest first.
+    /// One point per interval, oldest first.
     points: Vec<HistoryPoint<'a>>,
 }
 
@@ -29,29 +29,29 @@ pub(super) struct History<'a> {
 struct HistoryPoint<'a> {
     /// The Unix time at which the interval ended.
     time_ms: i64,
-    /// How many members have contributed.
+    /// How many nodes have contributed a sample.
     nodes: usize,
     /// Requests per second over Redis and HTTP, by the `call` of the metrics.
     calls: BTreeMap<&'a str, f64>,
     /// Redis commands per second: the eight most frequent of each node.
     commands: BTreeMap<&'a str, f64>,
-    /// Requests on data per second that were refused or missed their quorum.
+    /// Data requests per second that were rejected or missed their quorum.
     errors: f64,
-    /// Half of the requests on data took at most so long.
+    /// The median latency of data requests.
     p50_ms: Option<f64>,
     p99_ms: Option<f64>,
-    /// The sum over all nodes.
+    /// The memory in use, summed over all nodes.
     memory_bytes: u64,
     garbage_bytes: u64,
-    /// The part of the reads that found their key, from 0 to 1.
+    /// The fraction of reads that found their key, from 0 to 1.
     hit_rate: Option<f64>,
-    /// Keys per second.
+    /// Evicted keys per second.
     evicted: f64,
     expired: f64,
 }
 
 impl<'a> HistoryPoint<'a> {
-    /// From the samples of one time. `copies` is 0 unless the cluster is partitioned.
+    /// Sums up the samples that the nodes took at the same time. `copies` is 0 unless the cluster is partitioned.
     fn of(samples: &'a [Sample], copies: usize) -> Self {
         let per_second = |sample: &Sample, count: u64| count as f64 / sample.length.as_secs_f64();
         let sum = |count: fn(&Sample) -> u64| samples.iter().map(count).sum::<u64>();
@@ -88,7 +88,7 @@ impl<'a> HistoryPoint<'a> {
     }
 }
 
-/// The end of the bucket up to which there are so many percent of the requests, in milliseconds.
+/// A latency percentile in milliseconds: the upper bound of the histogram bucket that contains it.
 fn percentile(samples: &[Sample], percent: u64) -> Option<f64> {
     let within =
         |buckets| samples.iter().flat_map(|it| it.latencies.iter().take(buckets)).sum::<u64>();
@@ -116,12 +116,11 @@ pub(super) async fn history(call: Call) -> Reply {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use std::time::Duration;
 
-    use super::*;
-
     #[test]
-    fn requests_add_up_and_a_key_counts_once_whatever_its_copies() {
+    fn requests_are_summed_and_replicated_keys_count_once() {
         let (length, calls, latencies) = (Duration::from_secs(5), vec![100], vec![60, 38, 2]);
         let samples =
             vec![

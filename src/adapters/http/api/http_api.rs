@@ -1,4 +1,4 @@
-//! `HttpApi`: carries out requests and answers them.
+//! `HttpApi`: executes requests and builds their responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,31 +7,31 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, Response};
 use bytes::Bytes;
 use hyper::body::Body as HttpBody;
+use lally_clients::admission::{BodyMemory, RequestSlot, RequestSlots, ReservedMemory};
+use lally_clients::errors::{ApiError, Code};
+use lally_clients::options::LiveOptions;
+use lally_clients::reply_budget::{NoRoom, UNCOUNTED_BYTES};
+use lally_clients::stats::metrics::{ClientCall, Metrics, Outcome};
+use lally_clients::stats::slow_log::RequestDetails;
+use lally_ports::{ClientApi, Verdict};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::adapters::clients::admission::{BodyMemory, RequestSlot, RequestSlots, ReservedMemory};
-use crate::adapters::clients::errors::{ApiError, Code};
-use crate::adapters::clients::metrics::{ClientCall, Metrics, Outcome};
-use crate::adapters::clients::options::LiveOptions;
-use crate::adapters::clients::reply_budget::{NoRoom, UNCOUNTED_BYTES};
-use crate::adapters::clients::slow_log::RequestDetails;
-use crate::adapters::http::json::fields::DataRequest;
-use crate::adapters::http::json::render;
-use crate::adapters::http::json::render::ResponseBody;
-use crate::adapters::http::metrics::exporter::Exporter;
-use crate::adapters::http::request::body;
-use crate::adapters::http::request::body::HeldBody;
-use crate::adapters::http::request::guard::{Guard, RequiredAccess};
-use crate::adapters::http::request::identity::{Ids, RequestIdentity};
-use crate::adapters::http::request::limits::SizeLimits;
-use crate::ports::{ClientApi, Verdict};
+use crate::json::fields::DataRequest;
+use crate::json::render;
+use crate::json::render::ResponseBody;
+use crate::metrics::exporter::Exporter;
+use crate::request::body;
+use crate::request::body::HeldBody;
+use crate::request::guard::{Guard, RequiredAccess};
+use crate::request::identity::{Ids, RequestIdentity};
+use crate::request::limits::SizeLimits;
 
 use super::data_request::DataCall;
 
 type Result<T = (Outcome, Response<ResponseBody>), E = ApiError> = std::result::Result<T, E>;
 
-/// What a request holds while it is carried out.
+/// The slot and the body memory that a request holds while it executes.
 type Admission<'a> = (RequestSlot<'a>, Option<ReservedMemory<'a>>);
 
 /// The state that all calls share.
@@ -42,13 +42,13 @@ pub(crate) struct HttpApi {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) exporter: Exporter,
     pub(crate) ids: Ids,
-    /// The turns of batches.
+    /// Limits the number of concurrent batches.
     pub(crate) batches: Arc<Semaphore>,
 }
 
 impl HttpApi {
-    /// Reads the body, carries out the request, and counts the result. While a request waits for its body, it does
-    /// not count towards `max_in_flight`. Otherwise a few slow clients could take all slots.
+    /// Reads the body, executes the request, and counts the result. While a request waits for its body, it does not
+    /// count towards `max_in_flight`. Otherwise a few slow clients could take all slots.
     pub(crate) async fn handle_data_request(
         &self,
         call: DataCall,
@@ -58,10 +58,10 @@ impl HttpApi {
         let (started, mut found) = (Instant::now(), RequestDetails::default());
         let mut identity = RequestIdentity::of(request.headers());
         let result = async {
-            // `_admission` holds a slot and the memory of the body until the request is answered.
+            // `_admission` holds a slot and the memory of the body until the response is ready.
             let (request, _admission) = self.admit(call, access, request, &mut found).await?;
             let trace = identity.trace();
-            let (answer, response) = request.carry_out(&*self.api, call.is_raw, trace).await?;
+            let (answer, response) = request.execute(&*self.api, call.is_raw, trace).await?;
             found.wait_times = answer.wait_times;
             Ok((outcome(answer.verdict), response))
         };
@@ -75,11 +75,13 @@ impl HttpApi {
         if is_slow {
             self.metrics.record_slow(call.kind.into());
             let trace_id = identity.trace_id();
-            let ids = (identity.id(), trace_id.as_deref());
             self.metrics.slow_log.note(
-                (ClientCall::from(call.kind).as_str(), outcome),
-                (started, took),
-                ids,
+                ClientCall::from(call.kind).as_str(),
+                outcome,
+                started,
+                took,
+                identity.id(),
+                trace_id.as_deref(),
                 &found,
             );
         }
@@ -96,7 +98,7 @@ impl HttpApi {
         response
     }
 
-    /// Reads and checks a call on data. Its head and body are freed after that, so they do not stay in memory while
+    /// Reads and validates a data request. Its head and body are freed after that, so they do not stay in memory while
     /// the request waits.
     async fn admit(
         &self,
@@ -112,9 +114,10 @@ impl HttpApi {
             Ok((client, self.read(call.is_raw, &head.headers, &mut body, &mut found.body).await?))
         };
         let read: Result<_> = read.await;
-        let (client, (bytes, room)) = read.inspect_err(|ApiError { code, .. }| {
-            body::linger(&head.headers, body, Some(*code), self.options.body_read_timeout());
-        })?;
+        let (client, HeldBody { bytes, memory }) =
+            read.inspect_err(|ApiError { code, .. }| {
+                body::linger(&head.headers, body, Some(*code), self.options.body_read_timeout());
+            })?;
         let slot = self.working().take()?;
         // The response to a write repeats the value, and cannot be refused afterwards.
         if bytes.len() > UNCOUNTED_BYTES && self.options.reply_budget().room() == UNCOUNTED_BYTES {
@@ -124,18 +127,19 @@ impl HttpApi {
             DataRequest::parse(call, &head, &bytes)?.within(SizeLimits::of(&head.headers))?;
         client.check_key(found.key.insert(request.key.clone()))?;
         self.metrics.sampler.note(&client, || vec![request.key.clone()]);
-        Ok((request, (slot, room)))
+        Ok((request, (slot, memory)))
     }
 
     /// Runs `work` if there is a free slot, and counts the result.
-    pub(crate) async fn answer(
+    pub(crate) async fn respond(
         &self,
         call: ClientCall,
         work: impl Future<Output = Result>,
     ) -> Response<ResponseBody> {
         let started = Instant::now();
         let result = self.with_slot(work).await;
-        self.finish(call, started, result).2
+        let (_, _, response) = self.finish(call, started, result);
+        response
     }
 
     /// Reads a body, which must be JSON unless it is raw. This does not count towards `max_in_flight`.
@@ -153,7 +157,7 @@ impl HttpApi {
         body::read(headers, body, &self.options, self.awaited(), room, waited).await
     }
 
-    /// A refused request has no effect, because `work` does not start before there is a slot.
+    /// Takes a slot and runs `work`. A rejected request has no effect, because `work` does not start without a slot.
     async fn with_slot(&self, work: impl Future<Output = Result>) -> Result {
         let _place = self.working().take()?;
         work.await
@@ -163,12 +167,12 @@ impl HttpApi {
         RequestSlots::new(&self.metrics.in_flight, self.options.max_in_flight())
     }
 
-    /// As many requests can wait for their bodies as can be processed.
+    /// The slots for requests that wait for their bodies. There are as many as for executing requests.
     fn awaited(&self) -> RequestSlots<'_> {
         RequestSlots::new(&self.metrics.bodies_awaited, self.options.max_in_flight())
     }
 
-    /// Counts a long response towards `max_reply_memory` until it is sent. Without room, a read is refused.
+    /// Counts a long response towards `max_reply_memory` until it is sent. A read is rejected if it does not fit.
     pub(super) fn reserve(
         &self,
         call: ClientCall,

@@ -3,30 +3,30 @@
 
 use std::collections::BTreeMap;
 
+use lally_clients::errors::{ApiError, Code};
+use lally_clients::stats::metrics::{ClientCall, Outcome};
+use lally_clients::stats::slow_log::SlowRequest;
+use lally_domain::Role;
+use lally_formats::entry_json::{JsonBytes, JsonValue};
+use lally_ports::{CopyState, KeyCopy};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::adapters::clients::errors::{ApiError, Code};
-use crate::adapters::clients::metrics::{ClientCall, Outcome};
-use crate::adapters::clients::slow_log::SlowRequest;
-use crate::adapters::entry_json::{JsonBytes, JsonValue};
-use crate::adapters::http::json::fields::parse_copies;
-use crate::adapters::http::json::render::{Id, Time, success};
-use crate::adapters::http::request::limits::SizeLimits;
-use crate::domain::Role;
-use crate::ports::{CopyState, KeyCopy};
+use crate::json::fields::parse_copies;
+use crate::json::render::{Id, Time, success};
+use crate::request::limits::SizeLimits;
 
 use super::call::{Call, Reply};
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Copies<'a> {
     key: JsonBytes<'a>,
-    copies: Vec<MemberCopy<'a>>,
+    copies: Vec<NodeCopy<'a>>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct MemberCopy<'a> {
-    member: Id,
+struct NodeCopy<'a> {
+    node: Id,
     http_addr: &'a str,
     #[schemars(extend("enum" = ["newest", "behind", "unknown"]))]
     state: &'static str,
@@ -40,7 +40,7 @@ struct MemberCopy<'a> {
 pub(super) async fn copies(call: Call) -> Reply {
     let body = call.json().await;
     let work = async {
-        let (key, options) = parse_copies(&body?.0)?;
+        let (key, options) = parse_copies(&body?.bytes)?;
         SizeLimits::of(&call.head.headers).check(&key)?;
         call.client.check_key(&key)?;
         let copies = call.http.api.copies(key.clone(), options).await?;
@@ -48,13 +48,13 @@ pub(super) async fn copies(call: Call) -> Reply {
         let key = JsonBytes::of_key(&key);
         Ok((Outcome::Success, success(&Copies { key, copies })))
     };
-    Ok(call.http.answer(ClientCall::Copies, work).await)
+    Ok(call.http.respond(ClientCall::Copies, work).await)
 }
 
-fn shown(copy: &KeyCopy) -> MemberCopy<'_> {
-    MemberCopy {
-        member: Id(copy.member.id),
-        http_addr: &copy.member.http_addr,
+fn shown(copy: &KeyCopy) -> NodeCopy<'_> {
+    NodeCopy {
+        node: Id(copy.node.id),
+        http_addr: &copy.node.http_addr,
         state: match copy.state {
             CopyState::Newest => "newest",
             CopyState::Behind => "behind",
@@ -95,7 +95,7 @@ pub(super) struct SlowRequests {
 }
 
 pub(super) async fn slow_requests(call: Call) -> Reply {
-    // A hash tells whether a guess of a key is right.
+    // Key hashes are hidden from restricted tokens, because a hash can confirm a guessed key.
     let sees_all_keys = call.client.access().prefixes().is_empty();
     Ok(success(&SlowRequests { requests: call.http.metrics.slow_log.recent(sees_all_keys) }))
 }
@@ -107,10 +107,10 @@ pub(super) struct Config {
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 struct Setting {
-    /// The flag, variable or file that set it.
+    /// The flag, environment variable or file that set the value.
     name: Option<String>,
     source: String,
-    /// Of any type.
+    /// The value of the setting, of any JSON type.
     value: serde_json::Value,
 }
 

@@ -6,43 +6,42 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use lally_clients::errors::{ApiError, Code};
+use lally_clients::stats::metrics::{ClientCall, Outcome};
+use lally_domain::{Key, Role};
+use lally_formats::entry_json::JsonBytes;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::adapters::clients::errors::{ApiError, Code};
-use crate::adapters::clients::metrics::{ClientCall, Outcome};
-use crate::adapters::entry_json::JsonBytes;
-use crate::adapters::http::json::fields::{Action, DataRequest};
-use crate::adapters::http::json::many_fields::{
-    parse_batch, parse_count, parse_listing, parse_members,
-};
-use crate::adapters::http::json::render;
-use crate::adapters::http::json::render::WorstStatus;
-use crate::adapters::http::json::status::status;
-use crate::adapters::http::request::limits::SizeLimits;
-use crate::domain::{Key, Role};
+use crate::json::fields::{Action, DataRequest};
+use crate::json::many_fields::{parse_batch, parse_count, parse_listing, parse_members};
+use crate::json::render;
+use crate::json::render::WorstStatus;
+use crate::json::status::status;
+use crate::request::body::HeldBody;
+use crate::request::limits::SizeLimits;
 
 use super::call::{Call, Reply};
 use super::http_api::{HttpApi, outcome};
 
-/// How many keys of a batch are worked on at a time.
+/// How many keys of a batch are processed concurrently.
 const KEYS_AT_A_TIME: usize = 64;
 
 /// When the response to a batch has this length, further operations that return a value are refused.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
 
-/// How many batches there may be at a time, until their responses are sent.
+/// The maximum number of concurrent batches. A batch counts until its response is sent.
 pub(crate) const MAX_BATCHES: usize = 64;
 
-/// How long a batch waits for its turn.
+/// How long a batch waits for a free slot.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn batch(call: Call) -> Reply {
     let body = call.json().await;
     let work = async {
-        // `_room` holds the memory of the body until the request is answered.
-        let (bytes, _room) = body?;
+        // `_memory` holds the memory of the body until the response is ready.
+        let HeldBody { bytes, memory: _memory } = body?;
         let requests = parse_batch(&bytes, SizeLimits::of(&call.head.headers))?;
         for request in &requests {
             call.client.check_key(&request.key)?;
@@ -55,10 +54,10 @@ pub(super) async fn batch(call: Call) -> Reply {
         let Ok(Ok(turn)) = timeout(TURN_TIMEOUT, turn).await else {
             return Err(ApiError::new(Code::Overloaded, "there are too many batches"));
         };
-        let (outcomes, bodies) = carry_out(&call.http, requests).await;
+        let (outcomes, bodies) = execute(&call.http, requests).await;
         Ok((batch_outcome(&outcomes), render::batch(worst_status(&outcomes), &bodies, turn)))
     };
-    Ok(call.http.answer(ClientCall::Batch, work).await)
+    Ok(call.http.respond(ClientCall::Batch, work).await)
 }
 
 /// How a batch counts in the metrics. A refusal counts only if the node is the cause, as with `memory_full`. Others,
@@ -80,8 +79,8 @@ fn worst_status(outcomes: &[Outcome]) -> WorstStatus {
     statuses.max().unwrap_or(WorstStatus::Success)
 }
 
-/// Carries out the operations. Those on one key and its members follow each other.
-async fn carry_out(http_api: &HttpApi, requests: Vec<DataRequest>) -> (Vec<Outcome>, Vec<Vec<u8>>) {
+/// Executes the operations of a batch. Operations on the same key and its members run in order.
+async fn execute(http_api: &HttpApi, requests: Vec<DataRequest>) -> (Vec<Outcome>, Vec<Vec<u8>>) {
     let mut by_key: BTreeMap<Key, Vec<(usize, DataRequest)>> = BTreeMap::new();
     for (place, request) in requests.into_iter().enumerate() {
         by_key.entry(request.key.whole()).or_default().push((place, request));
@@ -91,7 +90,7 @@ async fn carry_out(http_api: &HttpApi, requests: Vec<DataRequest>) -> (Vec<Outco
     let of_one_key = |requests: Vec<(usize, DataRequest)>| async move {
         let mut results = Vec::with_capacity(requests.len());
         for (place, request) in requests {
-            let (outcome, body) = carry_out_one(http_api, request, sent).await;
+            let (outcome, body) = execute_one(http_api, request, sent).await;
             sent.fetch_add(body.len(), Ordering::Relaxed);
             results.push((place, outcome, body));
         }
@@ -103,7 +102,7 @@ async fn carry_out(http_api: &HttpApi, requests: Vec<DataRequest>) -> (Vec<Outco
     results.into_iter().map(|(_, outcome, body)| (outcome, body)).unzip()
 }
 
-async fn carry_out_one(
+async fn execute_one(
     http_api: &HttpApi,
     request: DataRequest,
     sent: &AtomicUsize,
@@ -120,8 +119,8 @@ async fn carry_out_one(
         refused()
     } else {
         // Boxed, because there may be many.
-        let result = Box::pin(request.carry_out(&*http_api.api, false, None)).await;
-        // Others may have filled it meanwhile.
+        let result = Box::pin(request.execute(&*http_api.api, false, None)).await;
+        // Other operations may have filled the response in the meantime.
         if is_read && is_full() { refused() } else { result }
     };
     match result {
@@ -135,7 +134,7 @@ async fn carry_out_one(
 pub(super) async fn members(call: Call) -> Reply {
     let body = call.json().await;
     let work = async {
-        let (listing, options) = parse_members(&body?.0)?;
+        let (listing, options) = parse_members(&body?.bytes)?;
         SizeLimits::of(&call.head.headers).check(&listing.key)?;
         call.client.check_key(&listing.key)?;
         let key = listing.key.clone();
@@ -143,7 +142,7 @@ pub(super) async fn members(call: Call) -> Reply {
         let page = call.http.api.members(listing, options).await?;
         Ok((outcome(page.answer.verdict), render::members(&key, &page)))
     };
-    Ok(call.http.answer(ClientCall::Members, work).await)
+    Ok(call.http.respond(ClientCall::Members, work).await)
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -156,14 +155,14 @@ pub(super) struct Keys<'a> {
 pub(super) async fn list(call: Call) -> Reply {
     let body = call.json().await;
     let work = async {
-        let listing = parse_listing(&body?.0)?;
+        let listing = parse_listing(&body?.bytes)?;
         call.client.check_prefix(&listing.prefix)?;
         let page = call.http.api.list(listing).await?;
         let keys = page.keys.iter().map(|key| JsonBytes::of_bytes(key.as_bytes())).collect();
         let next = page.next.map(|next| next.to_string());
         Ok((Outcome::Success, render::success(&Keys { keys, next })))
     };
-    Ok(call.http.answer(ClientCall::Keys, work).await)
+    Ok(call.http.respond(ClientCall::Keys, work).await)
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -174,10 +173,10 @@ pub(super) struct Count {
 pub(super) async fn count(call: Call) -> Reply {
     let body = call.json().await;
     let work = async {
-        let prefix = parse_count(&body?.0)?;
+        let prefix = parse_count(&body?.bytes)?;
         call.client.check_prefix(&prefix)?;
         let count = call.http.api.count(prefix).await?;
         Ok((Outcome::Success, render::success(&Count { count })))
     };
-    Ok(call.http.answer(ClientCall::Count, work).await)
+    Ok(call.http.respond(ClientCall::Count, work).await)
 }

@@ -1,22 +1,23 @@
 //! The `OpenAPI` 3.1 description of the API, served at `GET /openapi.json`.
 //!
 //! It is built from the table of routes. `schemars` derives the schemas from the types that parse requests and write
-//! responses, so their doc comments are public. A node at its limits may answer any call as described under `default`.
+//! responses, so their doc comments are public. A node at its limits may respond to any call as described under `default`.
 
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
+use lally_clients::errors::Code;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-use crate::adapters::clients::errors::Code;
-use crate::adapters::http::json::render::Refusal;
-use crate::adapters::http::json::status::status;
-use crate::adapters::http::request::guard::RequiredAccess;
-use crate::adapters::http::request::limits::MAX_KEY_BYTES;
+use crate::json::render::Refusal;
+use crate::json::status::status;
+use crate::request::guard::RequiredAccess;
+use crate::request::limits::MAX_KEY_BYTES;
 
-use super::route::{self, Content, Route};
+use super::route;
+use super::route::{Content, RequestBody, Route};
 
 pub(super) fn describe(routes: &[Route]) -> Value {
     let settings = SchemaSettings::draft2020_12()
@@ -31,7 +32,9 @@ pub(super) fn describe(routes: &[Route]) -> Value {
             "parameters": parameters(route, &mut requests),
             "responses": responses(route, &mut replies),
         });
-        if let (Some((body, required)), Some(fields)) = (route.request, operation.as_object_mut()) {
+        if let (Some(RequestBody { content: body, is_required: required }), Some(fields)) =
+            (route.request, operation.as_object_mut())
+        {
             let body = json!({ "required": required, "content": content(body, &mut requests) });
             fields.insert("requestBody".into(), body);
         }
@@ -94,11 +97,11 @@ pub(super) fn describe(routes: &[Route]) -> Value {
     })
 }
 
-fn content((media_type, schema): Content, types: &mut SchemaGenerator) -> Value {
+fn content(Content { media_type, schema }: Content, types: &mut SchemaGenerator) -> Value {
     json!({ media_type: { "schema": schema(types) } })
 }
 
-/// The parameters outside of the body. Calls with JSON have their options there.
+/// The path, query and header parameters of a route. Routes with a JSON body have their options in the body.
 fn parameters(route: &Route, types: &mut SchemaGenerator) -> Vec<Value> {
     let shared = |name| json!({ "$ref": format!("#/components/parameters/{name}") });
     let mut all = vec![shared("RequestId")];
@@ -133,7 +136,7 @@ fn responses(route: &Route, types: &mut SchemaGenerator) -> Map<String, Value> {
     all
 }
 
-/// The errors of access control and of reading a body, and those of the call itself.
+/// All error codes of a route: from access control, from reading the body, and from the call itself.
 fn errors(route: &Route) -> Vec<Code> {
     let mut errors = Vec::new();
     // Only if there are tokens. See docs/security.md.
@@ -156,21 +159,22 @@ fn errors(route: &Route) -> Vec<Code> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::http::api::{redis::RedisRequest, usage::UsageRequest};
-    use crate::adapters::http::json::option_fields::MAX_TIMEOUT_MS;
-    use crate::adapters::http::json::{fields, many_fields};
+    use crate::api::redis::RedisRequest;
+    use crate::api::usage::UsageRequest;
+    use crate::json::option_fields::MAX_TIMEOUT_MS;
+    use crate::json::{fields, many_fields};
 
     fn described() -> Value {
-        describe(&crate::adapters::http::api::routes::routes())
+        describe(&crate::api::routes::routes())
     }
 
-    /// To update it, run `LALLY_TEST_OPENAPI=1 cargo test --lib openapi` and check the difference.
+    /// To update `docs/openapi.json`, run `LALLY_TEST_OPENAPI=1 cargo test --lib openapi` and review the diff.
     #[test]
-    fn the_description_is_the_one_that_is_checked_in() {
+    fn generated_description_matches_checked_in_file() {
         let mut text = serde_json::to_string_pretty(&described()).unwrap();
         text.push('\n');
         if std::env::var_os("LALLY_TEST_OPENAPI").is_some() {
-            let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/openapi.json");
+            let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/openapi.json");
             std::fs::write(path, &text).unwrap();
             return;
         }
@@ -203,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_with_every_described_field_are_taken_and_those_with_one_more_or_less_are_not() {
+    fn parsers_agree_with_request_schemas() {
         let takes = |name: &str, body: &Value| {
             let bytes = serde_json::to_vec(body).unwrap();
             match name {
@@ -213,11 +217,10 @@ mod tests {
                 "ExpireRequest" => fields::parse_expire(&bytes).map(drop),
                 "IncrementRequest" => fields::parse_increment(&bytes).map(drop),
                 "MembersRequest" => many_fields::parse_members(&bytes).map(drop),
-                "BatchRequest" => many_fields::parse_batch(
-                    &bytes,
-                    crate::adapters::http::request::limits::SizeLimits::Http,
-                )
-                .map(drop),
+                "BatchRequest" => {
+                    many_fields::parse_batch(&bytes, crate::request::limits::SizeLimits::Http)
+                        .map(drop)
+                }
                 "KeysRequest" => many_fields::parse_listing(&bytes).map(drop),
                 "CountRequest" => many_fields::parse_count(&bytes).map(drop),
                 "ExportRequest" => many_fields::parse_export(&bytes).map(drop),
@@ -225,7 +228,7 @@ mod tests {
                 "UsageRequest" => fields::parse::<UsageRequest>(&bytes, "", "").map(drop),
                 "CopiesRequest" => fields::parse_copies(&bytes).map(drop),
                 "LogLevelRequest" => fields::parse_level(&bytes).map(drop),
-                "FailoverRequest" => fields::parse_heir(&bytes).map(drop),
+                "FailoverRequest" => fields::parse_successor(&bytes).map(drop),
                 _ => fields::parse_id(&bytes).map(drop),
             }
         };

@@ -1,17 +1,17 @@
 //! The calls for operators, probes and tools. Except for `/nodes`, they are not limited by `max_in_flight`, because
 //! they are needed most when the node is overloaded.
 
+use lally_clients::errors::{ApiError, Code};
+use lally_clients::stats::metrics::{ClientCall, Outcome};
+use lally_domain::Forgotten;
+use lally_ports as ports;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::adapters::clients::errors::{ApiError, Code};
-use crate::adapters::clients::metrics::{ClientCall, Outcome};
-use crate::adapters::http::json::fields::{parse_heir, parse_id, parse_level};
-use crate::adapters::http::json::render::{Done, Id, success, with_media_type};
-use crate::adapters::http::json::render_cluster::Cluster;
-use crate::adapters::http::metrics::exporter::CONTENT_TYPE;
-use crate::domain::Forgotten;
-use crate::ports;
+use crate::json::fields::{parse_id, parse_level, parse_successor};
+use crate::json::render::{Id, ResultBody, success, with_media_type};
+use crate::json::render_cluster::Cluster;
+use crate::metrics::exporter::CONTENT_TYPE;
 
 use super::call::{Call, Reply};
 
@@ -22,17 +22,17 @@ pub(super) struct Nodes {
 
 pub(super) async fn nodes(call: Call) -> Reply {
     let work = async { Ok((Outcome::Success, success(&Nodes { nodes: call.http.api.nodes() }))) };
-    Ok(call.http.answer(ClientCall::Nodes, work).await)
+    Ok(call.http.respond(ClientCall::Nodes, work).await)
 }
 
 pub(super) async fn health(_: Call) -> Reply {
-    Ok(success(&Done { message: "The process is running." }))
+    Ok(success(&ResultBody { message: "The process is running." }))
 }
 
 pub(super) async fn readiness(call: Call) -> Reply {
     let trouble = call.http.api.readiness().map_err(|why| ApiError::new(Code::NotReady, why))?;
     let but = trouble.map(|trouble| format!(", but {trouble}")).unwrap_or_default();
-    Ok(success(&Done { message: &format!("The node is ready{but}.") }))
+    Ok(success(&ResultBody { message: &format!("The node is ready{but}.") }))
 }
 
 pub(super) async fn cluster(call: Call) -> Reply {
@@ -45,21 +45,21 @@ pub(super) async fn cluster(call: Call) -> Reply {
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Failover {
-    home: Id,
+    primary: Id,
     term: u64,
 }
 
 pub(super) async fn failover(call: Call) -> Reply {
-    let home = call.http.api.failover(parse_heir(&call.json().await?.0)?).await?;
-    Ok(success(&Failover { home: Id(home.node), term: home.term }))
+    let primary = call.http.api.failover(parse_successor(&call.json().await?.bytes)?).await?;
+    Ok(success(&Failover { primary: Id(primary.node), term: primary.term }))
 }
 
 pub(super) async fn forget(call: Call) -> Reply {
-    let message = match call.http.api.forget(parse_id(&call.json().await?.0)?).await? {
-        Forgotten::Now(_) => "The member is forgotten.",
-        Forgotten::Before => "The member was already forgotten.",
+    let message = match call.http.api.forget(parse_id(&call.json().await?.bytes)?).await? {
+        Forgotten::Now(_) => "The node is forgotten.",
+        Forgotten::Before => "The node was already forgotten.",
     };
-    Ok(success(&Done { message }))
+    Ok(success(&ResultBody { message }))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -77,9 +77,9 @@ pub(super) async fn compact_log(call: Call) -> Reply {
 }
 
 pub(super) async fn set_log_level(call: Call) -> Reply {
-    let set = call.http.api.set_log_level(parse_level(&call.json().await?.0)?);
+    let set = call.http.api.set_log_level(parse_level(&call.json().await?.bytes)?);
     set.map_err(|error| ApiError::new(Code::NotFound, error.to_string()))?;
-    Ok(success(&Done { message: "The log level is changed." }))
+    Ok(success(&ResultBody { message: "The log level is changed." }))
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -1,35 +1,36 @@
-//! `GET` and `PUT /values/{key}`: a value as it is, without JSON around it.
+//! `GET` and `PUT /values/{key}`: a value as raw bytes, without JSON around it.
 //!
-//! Everything after `/values/` is the key, percent-encoded. Options are in the query, with the names that they have in
-//! JSON. A value that is text is sent as `text/plain`, and any other as `application/octet-stream`, whatever it may look
-//! like. So no browser runs what somebody has stored.
+//! Everything after `/values/` is the key, percent-encoded. Options are in the query, with the names that they
+//! have in JSON. A text value is sent as `text/plain`, and any other as `application/octet-stream`, whatever it
+//! may look like. So a browser never executes stored content.
 
 use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, Uri, header};
+use lally_clients::errors::{ApiError, Code};
+use lally_domain::{Key, Value, ValueKind};
+use lally_formats::entry_json::time_text;
+use lally_ports::{Answer, Consistency, RequestOptions, Verdict};
 use percent_encoding::percent_decode_str;
 
-use crate::adapters::clients::errors::{ApiError, Code};
-use crate::adapters::entry_json::time_text;
-use crate::adapters::http::json::fields::{Action, DataRequest};
-use crate::adapters::http::json::option_fields::{MAX_TIMEOUT_MS, MAX_TTL_MS};
-use crate::adapters::http::json::render::ResponseBody;
-use crate::adapters::http::request::headers::find_header;
-use crate::domain::{Key, Value, ValueKind};
-use crate::ports::{Answer, Consistency, RequestOptions, Verdict};
+use crate::json::fields::{Action, DataRequest};
+use crate::json::option_fields::{MAX_TIMEOUT_MS, MAX_TTL_MS};
+use crate::json::render::ResponseBody;
+use crate::request::headers::find_header;
 
 /// The path of the calls, as the router understands it.
 pub(crate) const VALUES_PATH: &str = "/values/{*key}";
 
 const PREFIX: &str = "/values/";
 
-/// The version of the value, when it expires, and whether the quorum was met. JSON responses have these as fields.
+/// The response headers for the version of the value, its expiry, and whether the quorum was met. JSON responses
+/// have these as fields.
 const TIMESTAMP: HeaderName = HeaderName::from_static("lally-timestamp");
 const EXPIRES: HeaderName = HeaderName::from_static("lally-expires");
 const STATUS: HeaderName = HeaderName::from_static("lally-status");
 
-/// Parses the target of a read.
+/// Parses a read request from its URI.
 pub(crate) fn parse_get(target: &Uri) -> Result<DataRequest, ApiError> {
     Ok(DataRequest { key: key(target)?, action: Action::Get, options: options(target, true)? })
 }
@@ -54,11 +55,11 @@ pub(crate) fn parse_put(
 }
 
 /// The response to a read.
-pub(crate) fn answer(answer: &Answer) -> Result<Response<ResponseBody>, ApiError> {
+pub(crate) fn respond(answer: &Answer) -> Result<Response<ResponseBody>, ApiError> {
     let (Some(value), Some(timestamp)) = (&answer.value, answer.timestamp) else {
         return Err(match answer.verdict {
             Verdict::Success => ApiError::new(Code::NotFound, "the key does not exist"),
-            // Others may hold it.
+            // The nodes that did not reply may hold the key.
             Verdict::Partial => ApiError::new(
                 Code::NotReady,
                 "fewer nodes than required answered, and the key does not exist on them",
@@ -125,14 +126,14 @@ fn options(target: &Uri, is_read: bool) -> Result<RequestOptions, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::QuorumSpec;
+    use lally_domain::QuorumSpec;
 
     fn target(text: &str) -> Uri {
         text.parse().unwrap()
     }
 
     #[test]
-    fn everything_after_the_prefix_is_the_key() {
+    fn key_is_decoded_path_after_prefix() {
         for (path, key) in [
             ("/values/a", &b"a"[..]),
             ("/values/a/b/", b"a/b/"),
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_in_the_query() {
+    fn options_are_parsed_from_query() {
         let DataRequest { options, .. } =
             parse_get(&target("/values/k?quorum=majority&timeout_ms=5&consistency=confirmed"))
                 .unwrap();
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_media_type_says_whether_a_value_is_text() {
+    fn content_type_selects_text_or_binary_value() {
         let adds = |value| Action::Add { value, is_plain: false };
         let put = |media_type: Option<&str>, body: &[u8]| {
             let headers = media_type.map(|given| (header::CONTENT_TYPE, given.parse().unwrap()));

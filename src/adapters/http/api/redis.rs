@@ -5,21 +5,22 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::{StreamExt, stream};
+use lally_clients::errors::ApiError;
+use lally_clients::redis_gateway::CommandHelp;
+use lally_clients::stats::metrics::ClientCall;
+use lally_domain::{DATABASES, Role};
+use lally_formats::entry_json::JsonBytes;
 use percent_encoding::percent_decode_str;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::adapters::clients::errors::ApiError;
-use crate::adapters::clients::metrics::ClientCall;
-use crate::adapters::clients::redis_gateway::CommandHelp;
-use crate::adapters::entry_json::JsonBytes;
-use crate::adapters::http::json::fields::parse;
-use crate::adapters::http::json::option_fields::whole;
-use crate::adapters::http::json::redis_replies::{RedisReplies, RedisReply};
-use crate::adapters::http::json::render::success;
-use crate::adapters::http::request::guard::RequiredAccess;
-use crate::domain::{DATABASES, Role};
+use crate::json::fields::parse;
+use crate::json::option_fields::whole;
+use crate::json::redis_replies::{RedisReplies, RedisReply};
+use crate::json::render::success;
+use crate::request::body::HeldBody;
+use crate::request::guard::RequiredAccess;
 
 use super::call::{Call, Reply};
 use super::events::{HEARTBEAT, respond};
@@ -27,7 +28,8 @@ use super::watch::parameters;
 
 const MAX_COMMANDS: usize = 5_000;
 
-/// The limit for all commands together. An argument takes much more memory than its place in the body.
+/// The maximum number of arguments of all commands together. An argument takes much more memory than its size in
+/// the body.
 const MAX_ARGUMENTS: usize = 100_000;
 
 const MAX_SUBSCRIPTIONS: usize = 100;
@@ -54,26 +56,26 @@ impl TryFrom<f64> for Database {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RedisRequest<'a> {
-    /// Each is a name and its arguments.
+    /// The commands to execute. Each is a name followed by its arguments.
     #[serde(borrow)]
     #[schemars(length(min = 1, max = MAX_COMMANDS), inner(length(min = 1)))]
     commands: Vec<Vec<JsonBytes<'a>>>,
-    /// The database in which they begin. The default is 0.
+    /// The database that is selected for the first command. The default is 0.
     #[serde(default)]
     #[schemars(with = "u32", range(max = DATABASES - 1))]
     db: Database,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct RedisAnswer {
-    /// One for each command.
+pub(super) struct RedisResponse {
+    /// One reply for each command.
     #[schemars(with = "Vec<RedisReply<'static>>")]
     replies: RedisReplies,
 }
 
 pub(super) async fn run(call: Call) -> Reply {
-    // `_room` holds the memory of the body until the request is answered.
-    let (body, _room) = call.json().await?;
+    // `_memory` holds the memory of the body until the response is ready.
+    let HeldBody { bytes: body, memory: _memory } = call.json().await?;
     let RedisRequest { commands, db } = parse(&body, FORM, "")?;
     let (count, strings) = (commands.len(), commands.iter().map(Vec::len).sum::<usize>());
     if !(1..=MAX_COMMANDS).contains(&count) || strings > MAX_ARGUMENTS {
@@ -87,7 +89,7 @@ pub(super) async fn run(call: Call) -> Reply {
         commands.iter().map(|it| it.iter().map(JsonBytes::as_bytes).collect()).collect();
     let replies =
         call.http.options.redis_gateway()?.run(call.client.clone(), db.0, &commands).await?;
-    let response = success(&RedisAnswer { replies: RedisReplies(replies) });
+    let response = success(&RedisResponse { replies: RedisReplies(replies) });
     Ok(call.http.reserve(ClientCall::Batch, response)?)
 }
 

@@ -1,15 +1,15 @@
-//! `Route`: a row in the table of calls.
+//! `Route`: one endpoint in the route table.
 
 use std::sync::Arc;
 
 use axum::http::Method;
 use axum::response::IntoResponse;
 use futures_util::TryFutureExt;
+use lally_clients::errors::{ApiError, Code};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-use crate::adapters::clients::errors::{ApiError, Code};
-use crate::adapters::http::json::render::JSON;
-use crate::adapters::http::request::guard::RequiredAccess;
+use crate::json::render::JSON;
+use crate::request::guard::RequiredAccess;
 
 use super::call::{Call, Handler};
 use super::data_request::DataCall;
@@ -18,7 +18,18 @@ use super::data_request::DataCall;
 pub(super) type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
 
 /// The media type and the schema of a body.
-pub(super) type Content = (&'static str, SchemaOf);
+#[derive(Clone, Copy)]
+pub(super) struct Content {
+    pub(super) media_type: &'static str,
+    pub(super) schema: SchemaOf,
+}
+
+/// The body that a route takes.
+#[derive(Clone, Copy)]
+pub(super) struct RequestBody {
+    pub(super) content: Content,
+    pub(super) is_required: bool,
+}
 
 /// Any JSON object.
 pub(super) const OBJECT: Content = json::<serde_json::Map<String, serde_json::Value>>();
@@ -28,19 +39,19 @@ pub(super) struct Route {
     pub(super) path: &'static str,
     pub(super) access: RequiredAccess,
     pub(super) target: Target,
-    /// The name of the call in the description.
+    /// The `operationId` in the `OpenAPI` description.
     pub(super) id: &'static str,
     pub(super) summary: &'static str,
     /// The name and the schema of each parameter in the query.
     pub(super) query: Vec<(&'static str, SchemaOf)>,
     /// The request body, and whether it is required.
-    pub(super) request: Option<(Content, bool)>,
+    pub(super) request: Option<RequestBody>,
     pub(super) response: Content,
-    /// The errors of this call. Those of access control and of reading a body come on top.
+    /// The error codes specific to this route, in addition to those of access control and of reading a body.
     pub(super) errors: &'static [Code],
 }
 
-/// What carries out a call.
+/// The code that handles a route.
 pub(super) enum Target {
     Data(DataCall),
     Handler(Handler),
@@ -80,11 +91,11 @@ impl Route {
     }
 
     pub(super) fn takes(self, body: Content) -> Self {
-        Self { request: Some((body, true)), ..self }
+        Self { request: Some(RequestBody { content: body, is_required: true }), ..self }
     }
 
     pub(super) fn may_take(self, body: Content) -> Self {
-        Self { request: Some((body, false)), ..self }
+        Self { request: Some(RequestBody { content: body, is_required: false }), ..self }
     }
 
     pub(super) fn returns(self, response: Content, errors: &'static [Code]) -> Self {
@@ -94,5 +105,5 @@ impl Route {
 
 /// A body with this type as JSON.
 pub(super) const fn json<T: JsonSchema>() -> Content {
-    (JSON, SchemaGenerator::subschema_for::<T>)
+    Content { media_type: JSON, schema: SchemaGenerator::subschema_for::<T> }
 }

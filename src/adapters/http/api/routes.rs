@@ -4,25 +4,23 @@ use std::sync::LazyLock;
 
 use axum::http::Method;
 use bytes::Bytes;
-use schemars::{JsonSchema, Schema, json_schema};
-
-use crate::adapters::clients::errors::Code;
-use crate::adapters::clients::errors::Code::{
+use lally_clients::errors::Code;
+use lally_clients::errors::Code::{
     BadRequest, ConditionFailed, Conflict, DiskFull, DurabilityLag, LogFailed, MemoryFull,
     NotANumber, NotFound, NotReady, Overloaded, ShuttingDown, Vetoed, WrongType,
 };
-use crate::adapters::http::client::download::BACKUP_PATH;
-use crate::adapters::http::json::layout::{LayoutAnswer, LayoutRequest};
-use crate::adapters::http::json::option_fields::{Quorum, ReadConsistency, Timeout, Ttl};
-use crate::adapters::http::json::render::{
-    Batch, Done, Envelope, Expiry, Members, Success, Versioned,
-};
-use crate::adapters::http::json::render_cluster::Cluster;
-use crate::adapters::http::json::{fields, many_fields, render};
-use crate::adapters::http::metrics::exporter::CONTENT_TYPE;
-use crate::adapters::http::request::guard::RequiredAccess;
-use crate::domain::Role;
-use crate::ports::OpKind;
+use lally_domain::Role;
+use lally_ports::OpKind;
+use schemars::{JsonSchema, Schema, json_schema};
+
+use crate::client::download::BACKUP_PATH;
+use crate::json::layout::{LayoutRequest, LayoutResponse};
+use crate::json::option_fields::{Quorum, ReadConsistency, Timeout, Ttl};
+use crate::json::render::{BatchBody, Envelope, Expiry, Members, ResultBody, Success, Versioned};
+use crate::json::render_cluster::Cluster;
+use crate::json::{fields, many_fields, render};
+use crate::metrics::exporter::CONTENT_TYPE;
+use crate::request::guard::RequiredAccess;
 
 use super::call::{Call, Reply};
 use super::data_request::DataCall;
@@ -32,8 +30,8 @@ use super::{
     history, inspect, layout, many_keys, openapi, operators, redis, transfer, usage, watch,
 };
 
-const BYTES: Content = (render::BINARY, |_| Schema::default());
-const EVENTS: Content = ("text/event-stream", String::json_schema);
+const BYTES: Content = Content { media_type: render::BINARY, schema: |_| Schema::default() };
+const EVENTS: Content = Content { media_type: "text/event-stream", schema: String::json_schema };
 
 const READ: RequiredAccess = RequiredAccess::Role(Role::Read);
 const WRITE: RequiredAccess = RequiredAccess::Role(Role::Write);
@@ -59,7 +57,7 @@ pub(super) fn routes() -> Vec<Route> {
     let raw = |kind| Target::Data(DataCall { kind, is_raw: true });
     vec![
         Route::new(Method::POST, "/get", READ, data(OpKind::Get))
-            .named("get", "Reads a key from as many replicas as the quorum says")
+            .named("get", "Reads a key from a quorum of replicas")
             .takes(json::<fields::GetRequest>())
             .returns(json::<Envelope<Versioned>>(), READ_ERRORS),
         Route::new(Method::POST, "/add", WRITE, data(OpKind::Add))
@@ -71,7 +69,7 @@ pub(super) fn routes() -> Vec<Route> {
             .takes(json::<fields::RemoveRequest>())
             .returns(json::<Envelope<Versioned>>(), WRITE_ERRORS),
         Route::new(Method::POST, "/expire", WRITE, data(OpKind::Expire))
-            .named("expire", "Changes how long a key lives")
+            .named("expire", "Sets or removes the expiry of a key")
             .takes(json::<fields::ExpireRequest>())
             .returns(
                 json::<Envelope<Expiry>>(),
@@ -82,7 +80,7 @@ pub(super) fn routes() -> Vec<Route> {
             .takes(json::<fields::IncrementRequest>())
             .returns(json::<Envelope<Versioned>>(), COUNT_ERRORS),
         Route::new(Method::POST, "/members", READ, many_keys::members)
-            .named("members", "Lists the members of a map or set, page by page")
+            .named("members", "Lists the members of a hash or set, page by page")
             .takes(json::<many_fields::MembersRequest>())
             .returns(json::<Envelope<Members>>(), READ_ERRORS),
         Route::new(Method::GET, VALUES_PATH, READ, raw(OpKind::Get))
@@ -102,9 +100,9 @@ pub(super) fn routes() -> Vec<Route> {
             .may_take(BYTES)
             .returns(json::<Envelope<Versioned>>(), WRITE_ERRORS),
         Route::new(Method::POST, "/batch", READ, many_keys::batch)
-            .named("batch", "Carries out up to 1,000 operations")
+            .named("batch", "Executes up to 1,000 operations")
             .takes(json::<many_fields::BatchRequest>())
-            .returns(json::<Batch>(), &[NotReady, ShuttingDown]),
+            .returns(json::<BatchBody>(), &[NotReady, ShuttingDown]),
         Route::new(Method::POST, "/keys", READ, many_keys::list)
             .named("keys", "Lists keys, page by page")
             .may_take(json::<many_fields::KeysRequest>())
@@ -130,13 +128,13 @@ pub(super) fn routes() -> Vec<Route> {
             .query("from", |_| json_schema!({ "type": "string", "enum": ["now", "start"] }))
             .returns(EVENTS, &[BadRequest, NotReady, ShuttingDown]),
         Route::new(Method::POST, "/copies", READ, inspect::copies)
-            .named("copies", "What each member holds of a key")
+            .named("copies", "What each node holds of a key")
             .takes(json::<fields::CopiesRequest>())
             .returns(json::<Success<inspect::Copies>>(), READ_ERRORS),
         Route::new(Method::POST, "/redis", READ, redis::run)
             .named("redis", "Runs Redis commands, as far as the token allows them")
             .takes(json::<redis::RedisRequest>())
-            .returns(json::<Success<redis::RedisAnswer>>(), &[NotReady]),
+            .returns(json::<Success<redis::RedisResponse>>(), &[NotReady]),
         Route::new(Method::GET, "/redis/commands", READ, redis::help)
             .named("redisCommands", "Help for the Redis commands")
             .returns(json::<Success<redis::RedisCommands>>(), &[NotReady]),
@@ -161,38 +159,38 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .returns(json::<Success<history::History>>(), &[BadRequest, Overloaded, NotReady]),
         Route::new(Method::GET, "/nodes", READ, operators::nodes)
-            .named("nodes", "The other live members")
+            .named("nodes", "The other live nodes")
             .returns(json::<Success<operators::Nodes>>(), &[Overloaded]),
         Route::new(Method::GET, "/healthz", RequiredAccess::Nothing, operators::health)
             .named("health", "Whether the process is running")
-            .returns(json::<Success<Done>>(), &[]),
+            .returns(json::<Success<ResultBody>>(), &[]),
         Route::new(Method::GET, "/readyz", RequiredAccess::Nothing, operators::readiness)
             .named("readiness", "Whether the node is ready, and why not")
-            .returns(json::<Success<Done>>(), &[NotReady]),
+            .returns(json::<Success<ResultBody>>(), &[NotReady]),
         Route::new(Method::GET, "/cluster", READ, operators::cluster)
             .named("cluster", "The cluster as this node sees it")
             .returns(json::<Success<Cluster>>(), &[]),
         Route::new(Method::POST, "/cluster/failover", ADMIN, operators::failover)
-            .named("failover", "Moves the role of the home node to another member")
+            .named("failover", "Moves the role of the primary to another node")
             .takes(json::<fields::FailoverRequest>())
             .returns(
                 json::<Success<operators::Failover>>(),
                 &[NotFound, Conflict, NotReady, ShuttingDown],
             ),
         Route::new(Method::POST, "/cluster/forget", ADMIN, operators::forget)
-            .named("forget", "Removes a member that is down and will never come back")
+            .named("forget", "Removes a node that is down and will never come back")
             .takes(json::<fields::ForgetRequest>())
-            .returns(json::<Success<Done>>(), &[NotFound, Conflict, NotReady, ShuttingDown]),
+            .returns(json::<Success<ResultBody>>(), &[NotFound, Conflict, NotReady, ShuttingDown]),
         Route::new(Method::GET, "/cluster/safe-to-stop", READ, operators::safe_to_stop)
             .named("safeToStop", "Whether this node can be stopped now")
             .returns(json::<Success<operators::StopCheck>>(), &[]),
         Route::new(Method::GET, "/layout", READ, layout::show)
             .named("layout", "Which nodes hold which partitions, and what moves wait for")
-            .returns(json::<LayoutAnswer>(), &[]),
+            .returns(json::<LayoutResponse>(), &[]),
         Route::new(Method::POST, "/layout", ADMIN, layout::change)
             .named("changeLayout", "Changes the layout, or shows what a change would do")
             .takes(json::<LayoutRequest>())
-            .returns(json::<LayoutAnswer>(), &[Conflict, NotReady]),
+            .returns(json::<LayoutResponse>(), &[Conflict, NotReady]),
         Route::new(Method::GET, "/slow-requests", READ, inspect::slow_requests)
             .named("slowRequests", "The last slow requests of this node, and what they waited for")
             .returns(json::<Success<inspect::SlowRequests>>(), &[]),
@@ -211,20 +209,20 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(Method::PUT, "/admin/log-level", ADMIN, operators::set_log_level)
             .named("logLevel", "Changes the log level, until the next reload or restart")
             .takes(json::<fields::LogLevelRequest>())
-            .returns(json::<Success<Done>>(), &[NotFound]),
+            .returns(json::<Success<ResultBody>>(), &[NotFound]),
         Route::new(Method::GET, BACKUP_PATH, ADMIN, transfer::backup)
             .named("backup", "A backup of this node, as a file")
             .returns(BYTES, &[NotFound, LogFailed, Overloaded, NotReady, ShuttingDown]),
         Route::new(Method::GET, "/metrics", RequiredAccess::Metrics, operators::scrape)
             .named("metrics", "Metrics for Prometheus; docs/metrics.md lists them")
-            .returns((CONTENT_TYPE, String::json_schema), &[]),
+            .returns(Content { media_type: CONTENT_TYPE, schema: String::json_schema }, &[]),
         Route::new(Method::GET, "/openapi.json", RequiredAccess::Nothing, description)
             .named("openapi", "This description")
             .returns(OBJECT, &[]),
     ]
 }
 
-/// The description is built at the first request, because that takes 2 MB.
+/// Serves the `OpenAPI` description. It is built on the first request, because building it takes 2 MB.
 async fn description(_: Call) -> Reply {
     static TEXT: LazyLock<Bytes> =
         LazyLock::new(|| openapi::describe(&routes()).to_string().into());
@@ -237,7 +235,7 @@ mod tests {
 
     /// A new call must require a role, or be listed here.
     #[test]
-    fn every_call_needs_a_role_but_those_that_everybody_may_make() {
+    fn every_route_requires_role_except_public_ones() {
         let open = ["/healthz", "/readyz", "/openapi.json"];
         for route in routes() {
             let is_open = route.access == RequiredAccess::Nothing;

@@ -13,18 +13,18 @@ use axum::extract::Request;
 use axum::http::{HeaderValue, Response, Uri, header};
 use axum::routing::{MethodFilter, on_service};
 use futures_util::{FutureExt, TryFutureExt};
+use lally_clients::errors::{ApiError, Code};
+use lally_clients::options::{ClientOptions, LiveOptions};
+use lally_clients::stats::metrics::{ClientCall, Metrics};
+use lally_ports::ClientApi;
 use tokio::sync::Semaphore;
 use tower::{Service, service_fn};
 
-use crate::adapters::clients::errors::{ApiError, Code};
-use crate::adapters::clients::metrics::{ClientCall, Metrics};
-use crate::adapters::clients::options::{ClientOptions, LiveOptions};
-use crate::adapters::http::console;
-use crate::adapters::http::metrics::exporter::Exporter;
-use crate::adapters::http::request::guard::{Guard, no_such_path};
-use crate::adapters::http::request::identity::Ids;
-use crate::adapters::http::request::origins;
-use crate::ports::ClientApi;
+use crate::console;
+use crate::metrics::exporter::Exporter;
+use crate::request::guard::{Guard, no_such_path};
+use crate::request::identity::Ids;
+use crate::request::origins;
 
 use super::call::{Call, Handler};
 use super::http_api::HttpApi;
@@ -32,8 +32,8 @@ use super::many_keys::MAX_BATCHES;
 use super::route::{Route, Target};
 use super::routes::routes;
 
-/// The HTTP API of a node as a service, for programs with a server of their own. That server must limit connections
-/// and the time between requests. [`serve`](crate::adapters::http::serve) does both.
+/// The HTTP API of a node as a service, for command batches with a server of their own. That server must limit connections
+/// and the time between requests. [`serve`](crate::serve) does both.
 pub fn service(
     api: Arc<dyn ClientApi>,
     options: ClientOptions,
@@ -44,7 +44,7 @@ pub fn service(
     measured_service(api, options.into(), Guard::open(), Arc::default())
 }
 
-/// The same with this access control and these metrics.
+/// Builds the HTTP API as a service, with the given access control and metrics.
 pub(crate) fn measured_service(
     api: Arc<dyn ClientApi>,
     options: LiveOptions,
@@ -109,7 +109,7 @@ fn router(http: &Arc<HttpApi>) -> Router {
     let (has_console, mut not_found) =
         (http.options.initial().console, serve(None, refuse(no_such_path)));
     router.fallback_service(service_fn(move |request: Request| {
-        match console::answer(&request).filter(|_| has_console) {
+        match console::respond(&request).filter(|_| has_console) {
             Some(page) => ready(Ok(page.map(Body::new))).left_future(),
             None => not_found.call(request).right_future(),
         }
@@ -120,7 +120,7 @@ fn router(http: &Arc<HttpApi>) -> Router {
 fn refuse(error: fn() -> ApiError) -> Handler {
     Arc::new(move |call| {
         Box::pin(async move {
-            Ok(call.http.answer(ClientCall::Other, ready(Err(error()))).await.map(Body::new))
+            Ok(call.http.respond(ClientCall::Other, ready(Err(error()))).await.map(Body::new))
         })
     })
 }
@@ -144,22 +144,21 @@ fn drop_trailing_slash(uri: &mut Uri) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::http::metrics::exporter::CONTENT_TYPE;
-    use crate::domain::StoreStats;
-    use crate::domain::{
-        Access, CannotForget, Digest, Forgotten, Member, MemberState, MemoryLimit, NodeId, Phase,
-        QuorumSpec, Role, StopRisk, Timestamp, TraceContext, Value,
-    };
-    use crate::log_lines::logged;
-    use crate::ports::{
-        Answer, ClientError, ClusterStatus, ComparisonStats, Consistency, ForgetError, LogError,
-        LogLevel, LogStats, MemberStatus, MockAuthenticator, MockBackupStream, MockClientApi,
-        NoLogLevel, NodeStats, NodeStatus, PeerStats, ReloadStats, RequestOptions, SyncTimes,
-        Verdict, WaitTimes,
-    };
+    use crate::metrics::exporter::CONTENT_TYPE;
     use axum::http::{Method, StatusCode};
     use bytes::Bytes;
     use http_body_util::BodyExt;
+    use lally_domain::{
+        Access, CannotForget, Digest, Forgotten, MemoryLimit, NodeId, NodeInfo, NodeState, Phase,
+        QuorumSpec, Role, StopRisk, StoreStats, Timestamp, TraceContext, Value,
+    };
+    use lally_ports::log_lines::logged;
+    use lally_ports::{
+        Answer, ClientError, ClusterStatus, ComparisonStats, Consistency, ForgetError, LogError,
+        LogLevel, LogStats, MockAuthenticator, MockBackupStream, MockClientApi, NoLogLevel,
+        NodeStats, NodeStatus, PeerStats, PeerStatus, ReloadStats, RequestOptions, SyncTimes,
+        Verdict, WaitTimes,
+    };
     use proptest::prelude::*;
     use std::time::Duration;
     use tower::ServiceExt;
@@ -213,7 +212,7 @@ mod tests {
         (head.status().as_u16(), text)
     }
 
-    /// A backup that consists of these pieces and then ends with this result.
+    /// A mock API whose backup consists of these pieces and then ends with this result.
     fn backup_of(pieces: &'static [&'static str], end: Result<(), LogError>) -> MockClientApi {
         let mut stream = MockBackupStream::new();
         let mut left = pieces.iter().copied();
@@ -228,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_backup_is_its_pieces_and_how_long_they_are_about() {
+    async fn backup_streams_pieces_with_expected_length_header() {
         let app = app(backup_of(&["abc", "de"], Ok(())));
         let (head, body) = send(&app, request(Method::GET, "/admin/backup", Body::empty())).await;
         assert_eq!((head.status(), body.as_str()), (StatusCode::OK, "abcde"));
@@ -237,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_backup_that_fails_in_the_middle_has_no_end() {
+    async fn failed_backup_aborts_response_body() {
         let app = app(backup_of(&["abc"], Err(LogError::Closed)));
         let request = request(Method::GET, "/admin/backup", Body::empty());
         let (_, body) = app.oneshot(request).await.unwrap().into_parts();
@@ -245,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_log_level_is_set_by_its_name() {
+    async fn log_level_is_set_by_name() {
         let mut api = MockClientApi::new();
         api.expect_set_log_level().withf(|level| *level == LogLevel::Debug).return_once(|_| Ok(()));
         api.expect_set_log_level().return_once(|_| Err(NoLogLevel));
@@ -266,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_backup_that_is_refused_says_why() {
+    async fn rejected_backup_returns_error_code() {
         for (error, status, code) in [
             (ClientError::Overloaded("busy"), 503, "overloaded"),
             (ClientError::NoBackups, 404, "not_found"),
@@ -280,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn get_answers_with_the_value_and_its_version() {
+    async fn get_returns_value_and_version() {
         let mut api = MockClientApi::new();
         api.expect_get().return_once(|_, _| Ok(found(Some("v"))));
         let (status, body) = post(&app(api), "/get", r#"{"key":"k"}"#).await;
@@ -294,7 +293,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_service_for_embedders_answers_as_the_server_does() {
+    async fn embedded_service_responds_like_server() {
         let mut api = MockClientApi::new();
         api.expect_get().return_once(|_, _| Ok(found(None)));
         let service = service(Arc::new(api), ClientOptions::default());
@@ -306,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_absent_key_is_a_success_without_value_and_timestamp() {
+    async fn missing_key_returns_success_with_null_value() {
         let mut api = MockClientApi::new();
         api.expect_get().return_once(|_, _| Ok(found(None)));
         api.expect_remove().return_once(|_, _| Ok(found(None)));
@@ -322,7 +321,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn add_answers_with_what_was_written() {
+    async fn add_returns_written_value() {
         let mut api = MockClientApi::new();
         api.expect_add()
             .withf(|key, value, options| {
@@ -342,7 +341,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn remove_answers_with_what_was_removed() {
+    async fn remove_returns_removed_value() {
         let mut api = MockClientApi::new();
         api.expect_remove().return_once(|_, _| Ok(found(Some("old"))));
         let (status, body) = post(&app(api), "/remove", r#"{"key":"k"}"#).await;
@@ -354,7 +353,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_missed_quorum_is_partial_and_says_that_it_may_have_happened() {
+    async fn missed_quorum_returns_partial_status() {
         let mut api = MockClientApi::new();
         api.expect_add().return_once(|_, _, _| {
             Ok(Answer { verdict: Verdict::Partial, achieved: 1, ..found(Some("v")) })
@@ -367,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn options_of_a_request_reach_the_port() {
+    async fn request_options_are_passed_to_client_api() {
         let mut api = MockClientApi::new();
         let expected = RequestOptions {
             quorum: Some(QuorumSpec::Majority),
@@ -389,7 +388,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn errors_of_the_port_become_statuses_and_codes() {
+    async fn client_errors_map_to_statuses_and_codes() {
         let cases = [
             (ClientError::NotReady("joining".into()), 503, "not_ready"),
             (ClientError::Overloaded("the log is behind"), 503, "overloaded"),
@@ -414,7 +413,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unknown_path_is_not_found() {
+    async fn unknown_path_returns_404() {
         let app = app(MockClientApi::new());
         for path in ["/", "/gets", "/get//", "/get/k", "*", "/admin", "//get", "/%67et", "/values/"]
         {
@@ -425,7 +424,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wrong_method_is_told_the_right_one() {
+    async fn wrong_method_returns_405_with_allow_header() {
         let app = app(MockClientApi::new());
         for (method, path, allow) in [
             (Method::GET, "/get", "POST"),
@@ -443,7 +442,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_is_not_said_to_be_json_is_refused() {
+    async fn non_json_content_type_returns_415() {
         let app = app(MockClientApi::new());
         let mut request = request(Method::POST, "/get", r#"{"key":"k"}"#);
         let plain = HeaderValue::from_static("text/plain");
@@ -454,7 +453,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_bad_body_is_refused_on_every_call_that_takes_one() {
+    async fn invalid_body_returns_400() {
         let app = app(MockClientApi::new());
         for path in ["/get", "/add", "/remove"] {
             for body in ["", "{", "[]", "{}", r#"{"key":""}"#, r#"{"key":"k","x":1}"#] {
@@ -467,7 +466,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_over_the_limit_is_too_large() {
+    async fn oversized_body_returns_413() {
         let options = ClientOptions { max_body_bytes: 10, ..ClientOptions::default() };
         let app = app_with(MockClientApi::new(), options);
         let (status, body) = post(&app, "/get", r#"{"key":"kkkkk"}"#).await;
@@ -477,7 +476,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_above_the_cap_is_shed_before_its_body_is_read() {
+    async fn request_above_max_in_flight_is_shed_before_body_is_read() {
         let options = ClientOptions { max_in_flight: 0, ..ClientOptions::default() };
         let app = app_with(MockClientApi::new(), options);
         let never = futures_util::stream::pending::<Result<&[u8], std::io::Error>>();
@@ -490,7 +489,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_makes_room_when_it_ends() {
+    async fn finished_request_frees_its_slot() {
         let options = ClientOptions { max_in_flight: 1, ..ClientOptions::default() };
         let mut api = MockClientApi::new();
         api.expect_get().times(3).returning(|_, _| Ok(found(None)));
@@ -516,7 +515,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_id_of_a_request_comes_back_and_who_has_none_gets_one_where_it_may_be_wanted() {
+    async fn request_id_is_echoed_or_generated_except_on_fast_path() {
         let mut api = MockClientApi::new();
         api.expect_get().returning(|_, _| Ok(found(None)));
         let app = app(api);
@@ -538,7 +537,7 @@ mod tests {
     const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_request_is_logged_with_what_it_waited_for_and_without_its_key_and_value() {
+    async fn slow_request_is_logged_with_wait_times_but_no_key_or_value() {
         let mut api = MockClientApi::new();
         api.expect_add().returning(|_, value, _| {
             let peers = Duration::from_millis(700);
@@ -601,7 +600,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_is_logged_with_its_code_its_id_and_its_trace() {
+    async fn error_is_logged_with_code_request_id_and_trace_id() {
         let app = app(MockClientApi::new());
         let log = logged(async {
             let mut request = request(Method::POST, "/get", "{\"secret\":1}");
@@ -616,7 +615,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nodes_lists_the_addresses() {
+    async fn nodes_lists_peer_addresses() {
         let mut api = MockClientApi::new();
         api.expect_nodes().return_once(|| vec!["10.0.0.2:50071".into(), "b:1".into()]);
         let (status, body) = get_from(&app(api), "/nodes").await;
@@ -625,14 +624,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_other_nodes_are_an_empty_list() {
+    async fn nodes_is_empty_without_peers() {
         let mut api = MockClientApi::new();
         api.expect_nodes().return_once(Vec::new);
         assert_eq!(get_from(&app(api), "/nodes").await.1, r#"{"status":"success","nodes":[]}"#);
     }
 
     #[tokio::test]
-    async fn readiness_gives_the_reason_why_not() {
+    async fn readiness_reports_reason_when_not_ready() {
         let mut api = MockClientApi::new();
         api.expect_readiness().times(1).return_once(|| Ok(None));
         assert_eq!(
@@ -656,8 +655,8 @@ mod tests {
         );
     }
 
-    fn member(id: u64) -> Member {
-        Member {
+    fn node_info(id: u64) -> NodeInfo {
+        NodeInfo {
             id: NodeId::new(id),
             generation: 1,
             phase: Phase::Joined,
@@ -667,18 +666,18 @@ mod tests {
     }
 
     fn two_nodes() -> ClusterStatus {
-        let state = MemberState::Suspect;
+        let state = NodeState::Suspect;
         ClusterStatus {
             cluster: "lally".into(),
-            home: Some(crate::domain::Home { node: member(2).id, term: 3 }),
+            primary: Some(lally_domain::Primary { node: node_info(2).id, term: 3 }),
             term: 3,
             node: NodeStatus {
-                member: member(1),
-                state: MemberState::Alive,
+                node: node_info(1),
+                state: NodeState::Alive,
                 version: "1.2.3".into(),
             },
-            members: vec![MemberStatus {
-                member: member(2),
+            nodes: vec![PeerStatus {
+                node: node_info(2),
                 state,
                 hints: 7,
                 in_sync: false,
@@ -699,12 +698,12 @@ mod tests {
                 garbage_bytes: 200,
             },
             digest: Digest::default(),
-            horizon: Some(Timestamp::from_nanos(1_500_000_000)),
+            gc_watermark: Some(Timestamp::from_nanos(1_500_000_000)),
         }
     }
 
     #[tokio::test]
-    async fn cluster_shows_this_node_the_others_and_the_digest() {
+    async fn cluster_shows_local_node_peers_and_digest() {
         let mut api = MockClientApi::new();
         api.expect_layout().returning(Arc::default);
         api.expect_cluster().return_once(two_nodes);
@@ -715,33 +714,29 @@ mod tests {
             concat!(
                 r#"{"status":"success","cluster":"lally","#,
                 r#""node":{"id":"0000000000000001","grpc_addr":"10.0.0.1:50071","#,
-                r#""http_addr":"10.0.0.1:3000","state":"alive","home":false,"home_partitions":0,"redis_addr":null,"version":"1.2.3","keys":10,"memory_bytes":2000},"#,
+                r#""http_addr":"10.0.0.1:3000","state":"alive","primary":false,"primary_partitions":0,"redis_addr":null,"version":"1.2.3","keys":10,"memory_bytes":2000},"#,
                 r#""members":[{"id":"0000000000000002","grpc_addr":"10.0.0.2:50071","#,
-                r#""http_addr":"10.0.0.2:3000","state":"suspect","home":true,"home_partitions":4096,"redis_addr":null,"hints":7,"in_sync":false,"clock_offset_ms":-1500,"#,
+                r#""http_addr":"10.0.0.2:3000","state":"suspect","primary":true,"primary_partitions":4096,"redis_addr":null,"hints":7,"in_sync":false,"clock_offset_ms":-1500,"#,
                 r#""last_heard_ms":700,"lag_ms":9500,"version":null,"keys":null,"memory_bytes":null}],"#,
                 r#""keys":10,"tombstones":2,"digest":"0000000000000000","#,
-                r#""horizon":"1970-01-01T00:00:01.500000000Z","term":3}"#
+                r#""gc_watermark":"1970-01-01T00:00:01.500000000Z","term":3}"#
             )
         );
     }
 
     #[tokio::test]
-    async fn a_member_is_forgotten_or_it_is_said_why_not() {
+    async fn forget_removes_node_or_returns_reason() {
         let id = NodeId::new(2);
         let cases = [
-            (Ok(Forgotten::Now(member(2))), 200, "is forgotten"),
+            (Ok(Forgotten::Now(node_info(2))), 200, "is forgotten"),
             (Ok(Forgotten::Before), 200, "already forgotten"),
-            (Err(CannotForget::Unknown(id).into()), 404, r#""not_found","message":"no member"#),
+            (Err(CannotForget::Unknown(id).into()), 404, r#""not_found","message":"no node"#),
             (
                 Err(CannotForget::ThisNode(id).into()),
                 409,
                 r#""conflict","message":"0000000000000002 is this node"#,
             ),
-            (
-                Err(CannotForget::NotDown(id).into()),
-                409,
-                r#""conflict","message":"the member 0000"#,
-            ),
+            (Err(CannotForget::NotDown(id).into()), 409, r#""conflict","message":"the node 0000"#),
             (Err(ClientError::ShuttingDown.into()), 503, r#""shutting_down""#),
         ];
         for (outcome, status, says) in cases {
@@ -758,7 +753,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whether_a_stop_is_safe_is_answered_with_reasons() {
+    async fn safe_to_stop_lists_risks() {
         let mut api = MockClientApi::new();
         api.expect_stop_risks().times(1).return_once(Vec::new);
         let safe = r#"{"status":"success","safe":true,"reasons":[]}"#;
@@ -773,7 +768,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn metrics_show_requests_members_and_the_node() {
+    async fn metrics_cover_requests_peers_and_local_node() {
         let mut api = MockClientApi::new();
         api.expect_get().return_once(|_, _| Ok(found(None)));
         api.expect_layout().returning(Arc::default);
@@ -797,7 +792,7 @@ mod tests {
             quarantined: 6,
             digest_drift: 2,
             reloads: ReloadStats { applied: 3, refused: 1 },
-            horizon_age: Some(Duration::from_millis(86_400_900)),
+            gc_watermark_age: Some(Duration::from_millis(86_400_900)),
             comparison: ComparisonStats { rounds: 9, bytes_pushed: 77, ..Default::default() },
             ..NodeStats::default()
         });
@@ -814,13 +809,13 @@ mod tests {
             r#"lally_requests_total{call="add",status="success"} 0"#,
             r#"lally_request_duration_seconds_count{call="get"} 2"#,
             r#"lally_request_duration_seconds_bucket{le="+Inf",call="get"} 2"#,
-            r#"lally_members{state="suspect"} 1"#,
-            r#"lally_members{state="alive"} 0"#,
+            r#"lally_peers{state="suspect"} 1"#,
+            r#"lally_peers{state="alive"} 0"#,
             "lally_hints_pending 7",
             "lally_entries_quarantined_total 6",
-            "lally_horizon_age_seconds 86400",
-            r#"lally_member_hints{member="0000000000000002"} 7"#,
-            r#"lally_clock_offset_seconds{member="0000000000000002"} -1.5"#,
+            "lally_gc_watermark_age_seconds 86400",
+            r#"lally_peer_hints{peer="0000000000000002"} 7"#,
+            r#"lally_clock_offset_seconds{peer="0000000000000002"} -1.5"#,
             r#"lally_clock_refusals_total{peer="0000000000000002"} 4"#,
             "lally_comparison_rounds_total 9",
             "lally_digest_drift_total 2",
@@ -843,11 +838,11 @@ mod tests {
             "lally_log_write_duration_seconds_count 9",
             "lally_log_queue_bytes 17",
             "lally_log_disk_full 1",
-            r#"lally_member_in_sync{member="0000000000000002"} 0.0"#,
-            r#"lally_member_lag_seconds{member="0000000000000002"} 9.5"#,
-            r#"lally_member_last_heard_seconds{member="0000000000000002"} 0.7"#,
-            r#"lally_peer_call_failures_total{member="0000000000000002",reason="timed_out"} 3"#,
-            r#"lally_peer_calls_queued{member="0000000000000002"} 2"#,
+            r#"lally_peer_in_sync{peer="0000000000000002"} 0.0"#,
+            r#"lally_peer_lag_seconds{peer="0000000000000002"} 9.5"#,
+            r#"lally_peer_last_heard_seconds{peer="0000000000000002"} 0.7"#,
+            r#"lally_peer_call_failures_total{peer="0000000000000002",reason="timed_out"} 3"#,
+            r#"lally_peer_calls_queued{peer="0000000000000002"} 2"#,
             concat!(r#"lally_build_info{version=""#, env!("CARGO_PKG_VERSION"), r#""} 1"#),
             r#"lally_slow_requests_total{call="get"} 0"#,
             "lally_read_repairs_total 5",
@@ -863,7 +858,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, cases: 128, ..ProptestConfig::default() })]
 
         #[test]
-        fn any_body_gets_an_answer_or_a_refusal(
+        fn arbitrary_body_returns_success_or_client_error(
             raw in proptest::collection::vec(any::<u8>(), 0..64),
             json in r#"\{"key":"[a-z\\"]{0,3}"(,"(value|quorum|x)":("v"|1|null|\[\]))?\}"#,
         ) {

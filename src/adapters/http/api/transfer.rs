@@ -1,14 +1,16 @@
 //! The calls of `lally import`, `lally export` and `lally backup`.
 
 use axum::body::Body;
+use lally_clients::errors::ApiError;
+use lally_clients::stats::metrics::{ClientCall, Outcome};
+use lally_formats as transfer;
+use lally_ports::Verdict;
 
-use crate::adapters::clients::errors::ApiError;
-use crate::adapters::clients::metrics::{ClientCall, Outcome};
-use crate::adapters::http::client::download::EXPECTED_BYTES;
-use crate::adapters::http::json::many_fields::parse_export;
-use crate::adapters::http::json::render::{self, BINARY, ResponseBody};
-use crate::adapters::transfer;
-use crate::ports::Verdict;
+use crate::client::download::EXPECTED_BYTES;
+use crate::json::many_fields::parse_export;
+use crate::json::render;
+use crate::json::render::{BINARY, ResponseBody};
+use crate::request::body::HeldBody;
 
 use super::call::{Call, Reply};
 use super::http_api::outcome;
@@ -16,8 +18,8 @@ use super::http_api::outcome;
 pub(super) async fn import(call: Call) -> Reply {
     let body = call.bytes().await;
     let work = async {
-        // `_room` holds the memory of the body until the request is answered.
-        let (steps, _room) = body?;
+        // `_memory` holds the memory of the body until the response is ready.
+        let HeldBody { bytes: steps, memory: _memory } = body?;
         let answer = call.http.api.import(steps, call.client.access()).await?;
         let answer = answer.ok_or_else(|| {
             ApiError::bad_request("invalid steps; use lally import of the same release as the node")
@@ -29,14 +31,14 @@ pub(super) async fn import(call: Call) -> Reply {
         };
         Ok((outcome(answer.verdict), render::document(text)))
     };
-    Ok(call.http.answer(ClientCall::Batch, work).await)
+    Ok(call.http.respond(ClientCall::Batch, work).await)
 }
 
 pub(super) async fn export(call: Call) -> Reply<Body> {
     let mut pieces = None;
     let body = call.json().await;
     let work = async {
-        let (prefix, format) = parse_export(&body?.0)?;
+        let (prefix, format) = parse_export(&body?.bytes)?;
         call.client.check_prefix(&prefix)?;
         let snapshot = call.http.api.snapshot(prefix).await?;
         let mut response = render::with_media_type(BINARY, ResponseBody::from(Vec::new()));
@@ -44,11 +46,11 @@ pub(super) async fn export(call: Call) -> Reply<Body> {
         pieces = Some(transfer::export::export(snapshot, format));
         Ok((Outcome::Success, response))
     };
-    let response = call.http.answer(ClientCall::Keys, work).await;
+    let response = call.http.respond(ClientCall::Keys, work).await;
     Ok(response.map(|body| pieces.map_or_else(|| Body::new(body), Body::from_stream)))
 }
 
-/// If the backup fails, the connection is broken, so that no client considers it complete.
+/// Streams a backup. If it fails, the connection is aborted, so that no client considers the backup complete.
 pub(super) async fn backup(call: Call) -> Reply<Body> {
     let stream = transfer::backup::begin(&*call.http.api).await?;
     let expected_bytes = stream.expected_bytes();

@@ -1,22 +1,23 @@
-//! Where the memory of the cluster goes (`POST /usage`), and where its time goes (`GET /activity`).
+//! What uses the memory of the cluster (`POST /usage`), and what uses its time (`GET /activity`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use lally_clients::errors::ApiError;
+use lally_clients::stats::activity::{CallTotals, NodeActivity};
+use lally_clients::stats::metrics::{ClientCall, Outcome};
+use lally_domain::{
+    Access, Cursor, DATABASES, UsagePage, UsageScan, UsageSum, database_prefix, split_database,
+};
+use lally_formats::entry_json::JsonBytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::adapters::clients::activity::NodeActivity;
-use crate::adapters::clients::errors::ApiError;
-use crate::adapters::clients::metrics::{ClientCall, Outcome};
-use crate::adapters::entry_json::JsonBytes;
-use crate::adapters::http::json::fields::parse;
-use crate::adapters::http::json::many_fields::{CURSOR_PATTERN, or_empty};
-use crate::adapters::http::json::render::success;
-use crate::domain::{
-    Access, Cursor, DATABASES, UsagePage, UsageScan, UsageSum, database_prefix, split_database,
-};
+use crate::json::fields::parse;
+use crate::json::many_fields::{CURSOR_PATTERN, or_empty};
+use crate::json::render::success;
+use crate::request::body::HeldBody;
 
 use super::call::{Call, Reply};
 use super::redis::Database;
@@ -32,7 +33,7 @@ pub(super) struct UsageRequest<'a> {
     #[serde(default)]
     #[schemars(with = "u32", range(max = DATABASES - 1))]
     db: Database,
-    /// Only keys that begin with this.
+    /// Counts only keys that begin with this prefix.
     #[serde(borrow)]
     prefix: Option<JsonBytes<'a>>,
     /// The `next` of the previous page.
@@ -40,20 +41,20 @@ pub(super) struct UsageRequest<'a> {
     cursor: Option<String>,
 }
 
-/// The keys of one page. Add the pages up.
+/// The memory usage of the keys in one page. Sum up all pages for the total.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Usage<'a> {
     /// The cursor of the next page, unless this is the last one.
     next: Option<String>,
-    /// The part of the key space up to the end of this page, from 0 to 1.
+    /// The fraction of the key space that is scanned after this page, from 0 to 1.
     progress: f64,
     keys: u64,
-    /// The memory of one copy of them.
+    /// The memory of one copy of the keys in this page.
     bytes: u64,
     types: Vec<TypeUsage>,
-    /// At most 500, the largest first.
+    /// The prefixes that use the most memory, largest first. At most 500.
     prefixes: Vec<PrefixUsage>,
-    /// At most 50, the largest first.
+    /// The keys that use the most memory, largest first. At most 50.
     largest: Vec<KeyUsage<'a>>,
 }
 
@@ -66,7 +67,8 @@ struct TypeUsage {
 
 #[derive(Serialize, JsonSchema)]
 struct PrefixUsage {
-    /// It ends with the first colon behind the prefix of the request. Keys without one count under the prefix of the request.
+    /// The key up to the first colon after the prefix of the request. Keys without such a colon count under the prefix
+    /// of the request.
     prefix: JsonBytes<'static>,
     keys: u64,
     bytes: u64,
@@ -90,10 +92,10 @@ impl<'a> Usage<'a> {
         let prefixes = page.largest_prefixes().map(|(prefix, UsageSum { keys, bytes })| {
             PrefixUsage { prefix: JsonBytes::of_bytes(&prefix).into_owned(), keys, bytes }
         });
-        let largest = page.largest.iter().map(|(bytes, key, of)| KeyUsage {
-            key: JsonBytes::of_bytes(key),
-            r#type: of.as_str(),
-            bytes: *bytes,
+        let largest = page.largest.iter().map(|key| KeyUsage {
+            key: JsonBytes::of_bytes(&key.name),
+            r#type: key.key_type.as_str(),
+            bytes: key.bytes,
         });
         Self {
             next: page.next.map(|next| next.to_string()),
@@ -113,7 +115,7 @@ impl<'a> Usage<'a> {
 pub(super) async fn usage(call: Call) -> Reply {
     let body = call.json().await;
     let work = async {
-        let (body, _room) = body?;
+        let HeldBody { bytes: body, memory: _memory } = body?;
         let UsageRequest { db: Database(db), prefix, cursor } = parse(or_empty(&body), FORM, "")?;
         let prefix = prefix.map(|it| it.as_bytes().to_vec()).unwrap_or_default();
         call.client.check_prefix(&[&database_prefix(db)[..], &prefix].concat())?;
@@ -123,21 +125,21 @@ pub(super) async fn usage(call: Call) -> Reply {
         let page = call.http.api.usage(UsageScan { db, prefix, from }).await?;
         Ok((Outcome::Success, success(&Usage::of(&page))))
     };
-    Ok(call.http.answer(ClientCall::Keys, work).await)
+    Ok(call.http.respond(ClientCall::Keys, work).await)
 }
 
 /// Counts are since the start of each node. Rates are estimates for the last 30 to 70 seconds.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Activity<'a> {
-    /// How many members have answered.
+    /// How many nodes have replied.
     nodes: usize,
     hits: u64,
     misses: u64,
-    /// The most frequent first.
+    /// Statistics for each command, most frequent first.
     commands: Vec<CommandActivity<'a>>,
-    /// At most 50 that the token covers, the hottest first.
+    /// The most used keys that the token may access, hottest first. At most 50.
     hot_keys: Vec<HotKey<'a>>,
-    /// The busiest first. A token with prefixes sees only itself.
+    /// The activity of each token, busiest first. A token with prefixes sees only itself.
     clients: Vec<TokenActivity<'a>>,
 }
 
@@ -153,7 +155,7 @@ struct CommandActivity<'a> {
 #[derive(Serialize, JsonSchema)]
 struct HotKey<'a> {
     db: u32,
-    /// Its first 1,024 bytes.
+    /// The first 1,024 bytes of the key.
     key: JsonBytes<'a>,
     per_second: f64,
 }
@@ -164,7 +166,7 @@ struct TokenActivity<'a> {
     token: Option<&'a str>,
     /// Open Redis connections.
     connections: u64,
-    /// Requests on data, over Redis and HTTP.
+    /// Data requests per second, over Redis and HTTP.
     per_second: f64,
 }
 
@@ -184,7 +186,7 @@ pub(super) async fn activity(call: Call) -> Reply {
 
 fn commands(nodes: &[NodeActivity]) -> Vec<CommandActivity<'_>> {
     let mut sums = BTreeMap::new();
-    for (name, [calls, errors, nanos]) in nodes.iter().flat_map(|it| &it.commands) {
+    for CallTotals { name, calls, errors, nanos } in nodes.iter().flat_map(|it| &it.commands) {
         let sum =
             sums.entry(name).or_insert(CommandActivity { name, ..CommandActivity::default() });
         sum.calls += calls;

@@ -10,18 +10,18 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, Response, Uri};
 use axum::response::sse::{Event, Sse};
 use futures_util::stream::unfold;
+use lally_clients::errors::ApiError;
+use lally_clients::reply_budget::{ReplyBudget, Reservation};
+use lally_clients::stats::metrics::{ClientCall, Outcome};
+use lally_domain::ValueKind;
+use lally_formats::entry_json::{JsonBytes, JsonValue};
+use lally_ports::{Change, ChangeStream, Changes, Watch, WatchStart};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::adapters::clients::errors::ApiError;
-use crate::adapters::clients::metrics::{ClientCall, Outcome};
-use crate::adapters::clients::reply_budget::{ReplyBudget, Reservation};
-use crate::adapters::entry_json::{JsonBytes, JsonValue};
-use crate::adapters::http::json::render::Time;
-use crate::adapters::http::request::headers::find_header;
-use crate::domain::ValueKind;
-use crate::ports::{Change, ChangeStream, Changes, Watch, WatchStart};
+use crate::json::render::Time;
+use crate::request::headers::find_header;
 
 use super::call::{Call, Reply};
 use super::events::{HEARTBEAT, respond};
@@ -42,12 +42,12 @@ pub(super) async fn watch(call: Call) -> Reply<Body> {
     Ok(Events::respond(stream?, call.http.options.reply_budget()))
 }
 
-/// The query has `prefix`, and `from=start` for all keys that exist.
+/// Parses a watch request. The query may have `prefix`, and `from=start` to get all existing keys first.
 fn parse(head: &Parts) -> Result<Watch, ApiError> {
     let mut watch = Watch { prefix: Vec::new(), from: WatchStart::Now };
     for (name, value) in parameters(&head.uri) {
         match name {
-            // Forms write spaces like this.
+            // Form encoding writes a space as `+`.
             "prefix" => watch.prefix = percent_decode_str(&value.replace('+', " ")).collect(),
             "from" if value == "start" => watch.from = WatchStart::Beginning,
             "from" if value == "now" => {}
@@ -85,7 +85,7 @@ impl Events {
         respond(Sse::new(events), budget.clone())
     }
 
-    /// `None` when the node stops, or has no memory for the changes. Then the client connects again.
+    /// The next event. `None` when the node stops, or has no memory for the changes. The client then reconnects.
     async fn next(&mut self) -> Option<Result<Event, axum::Error>> {
         let began = Instant::now();
         while self.pending.is_empty() && began.elapsed() < HEARTBEAT {
@@ -94,7 +94,7 @@ impl Events {
             self.reservation.grow_to(changes.iter().skip(1).map(length).sum()).ok()?;
             (self.pending, self.position) = (changes.into(), position);
         }
-        // A comment is no event for the client, but it remembers the position.
+        // The client does not see a comment as an event, but it still remembers the position.
         let heartbeat = || Ok(Event::default().comment("still here"));
         let mut event = self.pending.pop_front().as_ref().map_or_else(heartbeat, event);
         if self.pending.is_empty() {
@@ -163,7 +163,7 @@ fn event(change: &Change) -> Result<Event, axum::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{Key, Timestamp, Value};
+    use lally_domain::{Key, Timestamp, Value};
 
     fn request(target: &str, last: Option<&str>) -> Parts {
         let mut request = axum::http::Request::new(());
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_reconnects_continues_where_it_was() {
+    fn reconnecting_client_resumes_from_last_event_id() {
         let watch = |target, last| parse(&request(target, last));
         let prefix = b"user: +\xff".to_vec();
         let from = WatchStart::Beginning;
@@ -191,7 +191,7 @@ mod tests {
     /// What a client gets for these changes, with this `max_reply_memory`.
     async fn sent(changes: Vec<Change>, max_bytes: usize) -> String {
         let mut changes = Some(Changes { changes, position: Some("p".into()) });
-        let mut stream = Box::new(crate::ports::MockChangeStream::new());
+        let mut stream = Box::new(lally_ports::MockChangeStream::new());
         stream.expect_next().returning(move || changes.take());
         let budget = ReplyBudget::default();
         budget.set_max(max_bytes);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn events_end_if_one_long_change_or_many_short_ones_exceed_the_memory_for_replies() {
+    async fn stream_ends_when_changes_exceed_reply_memory() {
         for (count, bytes) in [(1, 200_000), (20, 10_000)] {
             let (key, value) = (Key::new("k").unwrap(), Value::binary(&vec![0; bytes]));
             let added = Change::Added { key, value, timestamp: Timestamp::ZERO, expires: None };
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_event_is_text_on_one_line_and_the_last_one_has_the_position() {
+    async fn event_data_is_one_line_and_last_event_has_position() {
         let (key, time) = (Key::new("a\nb").unwrap(), Timestamp::from_nanos(1));
         let added =
             Change::Added { key, value: Value::binary(&[0]), timestamp: time, expires: None };

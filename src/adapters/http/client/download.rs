@@ -11,9 +11,8 @@ use axum::http::{HeaderName, Request, StatusCode, header};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http_body_util::Full;
+use lally_clients::http_client::{HttpClient, Remote};
 use tokio::time::timeout;
-
-use super::client::{HttpClient, Remote};
 
 /// The path for backups.
 pub(crate) const BACKUP_PATH: &str = "/admin/backup";
@@ -42,7 +41,7 @@ pub struct Download {
 /// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DownloadError {
-    /// Nobody listens at this address.
+    /// The node could not be reached at this address.
     #[error("cannot reach a node at {addr}: {error}; check that it is running, or set --from")]
     Unreachable {
         /// The address.
@@ -77,11 +76,11 @@ impl Download {
         let addr = remote.addr();
         let unreachable = |error| DownloadError::Unreachable { addr: addr.to_owned(), error };
         let connecting = timeout(CONNECT_TIMEOUT, HttpClient::connect(remote)).await;
-        let mut client = connecting.unwrap_or_else(|_| Err(no_answer())).map_err(unreachable)?;
+        let mut client = connecting.unwrap_or_else(|_| Err(timed_out())).map_err(unreachable)?;
         let request = Request::get(BACKUP_PATH).header(header::HOST, addr).body(Full::default());
         let request = request.map_err(io::Error::other).map_err(unreachable)?;
-        let answering = timeout(RESPONSE_TIMEOUT, client.send(request)).await;
-        let response = answering.unwrap_or_else(|_| Err(no_answer())).map_err(unreachable)?;
+        let sent = timeout(RESPONSE_TIMEOUT, client.send(request)).await;
+        let response = sent.unwrap_or_else(|_| Err(timed_out())).map_err(unreachable)?;
         let status = response.status();
         let expected = response.headers().get(EXPECTED_BYTES);
         let expected_bytes = expected.and_then(|bytes| bytes.to_str().ok()?.parse().ok());
@@ -115,7 +114,7 @@ impl Download {
     }
 }
 
-fn no_answer() -> io::Error {
+fn timed_out() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "timed out")
 }
 

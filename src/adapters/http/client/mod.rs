@@ -1,5 +1,4 @@
-//! The client side: how commands call a node.
+//! How CLI commands call a node: single requests, and the download of a backup.
 
-pub(crate) mod ask;
-pub(crate) mod client;
 pub(crate) mod download;
+pub(crate) mod request;

@@ -6,15 +6,15 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use lally_clients::errors::ApiError;
+use lally_domain::types::stream;
+use lally_domain::{Key, NodeId, Timestamp, Value};
+use lally_formats::entry_json::{JsonBytes, JsonValue};
+use lally_ports::{ExpiryCondition, LogLevel, RequestOptions, WriteCondition};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::adapters::clients::errors::ApiError;
-use crate::adapters::entry_json::{JsonBytes, JsonValue};
-use crate::adapters::http::request::limits::{MAX_KEY_BYTES, MAX_MEMBER_BYTES, SizeLimits};
-use crate::domain::data::stream;
-use crate::domain::{Key, NodeId, Timestamp, Value};
-use crate::ports::{ExpiryCondition, LogLevel, RequestOptions, WriteCondition};
+use crate::request::limits::{MAX_KEY_BYTES, MAX_MEMBER_BYTES, SizeLimits};
 
 use super::option_fields::{Increment, Optional, Quorum, ReadConsistency, Timeout, Ttl, options};
 use super::render::Id;
@@ -42,7 +42,7 @@ const OPTIONAL_GET_FIELDS: &str = r#", optionally "member": string, "quorum": a 
 
 const OPTIONAL_INCREMENT_FIELDS: &str = r#", optionally "by": a whole number of 64 bits, "member": string, "quorum": a whole number >= 1, "majority" or "all", and "timeout_ms": a whole number from 1 to 10000"#;
 
-/// A call on one key after parsing, whatever form it came in.
+/// A parsed request for one key, independent of the form in which it was sent.
 #[derive(Debug, PartialEq)]
 pub(crate) struct DataRequest {
     pub(crate) key: Key,
@@ -53,19 +53,19 @@ pub(crate) struct DataRequest {
 #[derive(Debug, PartialEq)]
 pub(crate) enum Action {
     Get,
-    /// `is_plain` means that the value is known to need no escaping in JSON.
+    /// Writes a value. `is_plain` means that the value is known to need no escaping in JSON.
     Add {
         value: Value,
         is_plain: bool,
     },
     Remove,
-    /// With `None`, the key never expires.
+    /// Sets the time to live of the key. With `None`, the key never expires.
     Expire(Option<Duration>, ExpiryCondition),
     Increment(i64),
 }
 
 impl DataRequest {
-    /// The request, if these limits allow it.
+    /// Checks the request against these size limits, and returns it if it is within them.
     pub(crate) fn within(mut self, limits: SizeLimits) -> Result<Self, ApiError> {
         limits.check(&self.key)?;
         self.options.has_redis_limits =
@@ -98,8 +98,8 @@ fn parse_whole(body: &[u8]) -> Result<DataRequest, ApiError> {
     parse::<AddRequest<'_>>(body, KEY_VALUE_FORM, OPTIONAL_ADD_FIELDS)?.request()
 }
 
-/// The same for a body with a long value. `None` if it has none or is invalid. In the latter case, only parsing the
-/// whole body gives the right error.
+/// Parses a write with a long value without passing the value through the JSON parser. `None` if the body has no
+/// long value or is invalid. In the latter case, only parsing the whole body gives the right error.
 fn parse_around_value(body: &[u8]) -> Option<DataRequest> {
     let cut = SplitBody::of(body)?;
     let fields: AddRequest<'_> = parse(cut.around(), KEY_VALUE_FORM, OPTIONAL_ADD_FIELDS).ok()?;
@@ -121,7 +121,7 @@ pub(crate) fn parse_id(body: &[u8]) -> Result<NodeId, ApiError> {
     parse::<ForgetRequest>(body, ID_FORM, "").map(|fields| fields.id.0)
 }
 
-pub(crate) fn parse_heir(body: &[u8]) -> Result<Option<NodeId>, ApiError> {
+pub(crate) fn parse_successor(body: &[u8]) -> Result<Option<NodeId>, ApiError> {
     parse::<FailoverRequest>(body, ID_FORM, "").map(|fields| fields.id.0.map(|id| id.0))
 }
 
@@ -157,11 +157,11 @@ pub(crate) struct FailoverRequest {
 pub(super) struct KeyField<'a>(#[serde(borrow)] JsonBytes<'a>);
 
 #[derive(Deserialize, JsonSchema)]
-#[schemars(inline, description = format!("A field of a map or an element of a set, up to {MAX_MEMBER_BYTES} bytes."))]
+#[schemars(inline, description = format!("A field of a hash or an element of a set, up to {MAX_MEMBER_BYTES} bytes."))]
 pub(super) struct MemberField<'a>(#[serde(borrow)] JsonBytes<'a>);
 
 impl KeyField<'_> {
-    /// The key, or this member of it.
+    /// Builds the key, combined with `member` if one is given.
     pub(super) fn with(&self, member: &Optional<MemberField<'_>>) -> Result<Key, ApiError> {
         let key = self.0.to_key().and_then(|key| match &member.0 {
             Some(member) => key.with_member(member.0.as_bytes()),
@@ -171,7 +171,7 @@ impl KeyField<'_> {
     }
 }
 
-/// Only if the value has this timestamp. Otherwise: `condition_failed`.
+/// Applies the operation only if the value has this timestamp. Otherwise it fails with `condition_failed`.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(inline, extend("format" = "date-time"))]
 struct IfTimestamp(String);
@@ -227,7 +227,7 @@ pub(crate) struct AddRequest<'a> {
     key: KeyField<'a>,
     #[serde(borrow, default)]
     member: Optional<MemberField<'a>>,
-    /// Up to `max_value_bytes` (1 MiB). Only elements of sets have none.
+    /// The value, up to `max_value_bytes` (1 MiB). Only elements of sets have none.
     #[schemars(with = "JsonBytes<'_>")]
     #[serde(borrow, default)]
     value: Optional<JsonValue<'a>>,
@@ -420,13 +420,12 @@ fn quotable(text: &str) -> Cow<'_, str> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
-    use crate::adapters::clients::errors::Code;
-    use crate::adapters::http::json::json_text;
-    use crate::domain::QuorumSpec;
-    use crate::ports::Consistency;
+    use crate::json::json_text;
+    use lally_clients::errors::Code;
+    use lally_domain::QuorumSpec;
+    use lally_ports::Consistency;
+    use proptest::prelude::*;
 
     fn adds(text: &str) -> Action {
         Action::Add { value: Value::new(text), is_plain: false }
@@ -439,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn half_of_a_surrogate_pair_is_named() {
+    fn unpaired_surrogate_is_reported() {
         for half in [r"\ud83d", r"\ud83d x", r"\ud83d\u0041", r"\ude00"] {
             let message = wrong(&format!(r#"{{"key": "k", "value": "{half}"}}"#));
             assert!(message.contains("unpaired surrogate"), "{half}: {message}");
@@ -447,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_number_with_a_decimal_point_is_one() {
+    fn integral_float_is_accepted_as_integer() {
         let body = br#"{"key":"k","quorum":2.0,"timeout_ms":5e1}"#;
         let DataRequest { options, .. } = parse_remove(body).unwrap();
         assert_eq!(options.quorum, Some("2".parse().unwrap()));
@@ -459,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_comes_through_as_it_is() {
+    fn special_characters_are_preserved() {
         for text in ["a", " ", "a b", "a\nb", "\0", "\"", "\\", "🦀", "\u{7f}", "é\u{301}"] {
             let body = serde_json::json!({"key": text, "value": text}).to_string();
             let DataRequest { key, action, options } = parse_write(body.as_bytes()).unwrap();
@@ -471,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn optional_fields_are_taken() {
+    fn optional_fields_are_parsed() {
         let quorum = |body: &str| parse_remove(body.as_bytes()).unwrap().options.quorum;
         assert_eq!(quorum(r#"{"key":"k","quorum":1}"#), Some(QuorumSpec::ONE));
         assert_eq!(quorum(r#"{"quorum":"majority","key":"k"}"#), Some(QuorumSpec::Majority));
@@ -484,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_may_be_confirmed_and_nothing_else_may() {
+    fn consistency_field_is_accepted_only_for_reads() {
         let consistency = |body: &str| parse_get(body.as_bytes()).unwrap().options.consistency;
         assert_eq!(consistency(r#"{"key":"k"}"#), Consistency::Default);
         assert_eq!(consistency(r#"{"key":"k","consistency":"default"}"#), Consistency::Default);
@@ -504,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_is_wrong_and_what_is_expected() {
+    fn error_names_problem_and_expected_form() {
         for (body, says) in [
             ("", "the body is empty"),
             ("  ", "the body is empty"),
@@ -546,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_16_hexadecimal_digits_and_nothing_else_is() {
+    fn node_id_must_be_16_hex_digits() {
         let id = parse_id(br#"{"id":"00000000000000ff"}"#);
         assert_eq!(id, Ok(NodeId::new(255)));
         for body in [
@@ -566,13 +565,13 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_not_utf8_are_refused() {
+    fn invalid_utf8_is_rejected() {
         let refusal = parse_remove(b"{\"key\":\"\xff\"}").unwrap_err();
         assert!(refusal.message.contains("not valid JSON"), "{}", refusal.message);
     }
 
     #[test]
-    fn a_refusal_quotes_little_of_a_long_body() {
+    fn error_message_truncates_long_body() {
         let body = format!(r#"{{"key":"k","value":"v","quorum":"{}"}}"#, "é".repeat(100_000));
         assert!(wrong(&body).len() < 600);
         let deep = format!(r#"{{"key":{}"#, "[".repeat(100_000));
@@ -583,14 +582,14 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn what_a_client_sends_is_what_is_stored(key in ".{1,40}", value in ".{0,80}") {
+        fn arbitrary_key_and_value_are_parsed_unchanged(key in ".{1,40}", value in ".{0,80}") {
             let body = serde_json::json!({"key": key, "value": value}).to_string();
             let DataRequest { key: k, action, .. } = parse_write(body.as_bytes()).unwrap();
             prop_assert_eq!((k.as_text(), action), (Some(key.as_str()), adds(&value)));
         }
 
         #[test]
-        fn a_long_value_is_read_as_the_whole_body_says(
+        fn long_value_fast_path_matches_full_parse(
             key in ".{0,3}|x{5000}", field in "value|v|key|quorum", value in ".{4100}|[a-z]{4100}|",
             quorum in r#"1|0|"all"|"none"|\[1]|"#, end in r"\}|\},|\]| \n\}|", cut in 0_usize..9_000,
         ) {
@@ -608,7 +607,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_the_parser_panic(body in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn parsing_arbitrary_bytes_never_panics(body in proptest::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(parse_remove(&body).is_err());
             prop_assert!(parse_write(&body).is_err());
         }

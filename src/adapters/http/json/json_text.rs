@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use serde_json::ser::{CharEscape, Formatter};
 
 /// How many bytes are checked together. Compilers turn that loop into a few instructions.
-const LANES: usize = 32;
+const BLOCK_BYTES: usize = 32;
 
 /// Makes `serde_json` write the argument of `serialize_bytes` as a string. The bytes must be UTF-8.
 pub(super) struct BytesAsText;
@@ -35,8 +35,8 @@ pub(crate) fn is_plain(text: &[u8]) -> bool {
 
 /// The number of bytes before the first one that needs escaping.
 pub(crate) fn plain_bytes(bytes: &[u8]) -> usize {
-    let is_plain = |lanes: &&[u8]| !lanes.iter().fold(false, |any, byte| any | is_escaped(*byte));
-    let plain = LANES * bytes.chunks_exact(LANES).take_while(is_plain).count();
+    let is_plain = |block: &&[u8]| !block.iter().fold(false, |any, byte| any | is_escaped(*byte));
+    let plain = BLOCK_BYTES * bytes.chunks_exact(BLOCK_BYTES).take_while(is_plain).count();
     let rest = bytes.iter().skip(plain);
     plain + rest.take_while(|byte| !is_escaped(**byte)).count()
 }
@@ -60,9 +60,8 @@ const fn escape(byte: u8) -> CharEscape {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
+    use proptest::prelude::*;
 
     fn written(text: &str) -> String {
         let mut out = Vec::new();
@@ -71,15 +70,15 @@ mod tests {
     }
 
     #[test]
-    fn every_character_is_written_as_serde_json_does_at_every_place() {
+    fn every_character_at_every_offset_matches_serde_json() {
         for character in
             (0..=0x2ff).filter_map(char::from_u32).chain(['🦀', '\u{2028}', '\u{ffff}'])
         {
-            for place in 0..=2 * LANES + 1 {
+            for place in 0..=2 * BLOCK_BYTES + 1 {
                 let text = format!(
                     "{}{character}{}",
                     "a".repeat(place),
-                    "b".repeat(2 * LANES - place / 2)
+                    "b".repeat(2 * BLOCK_BYTES - place / 2)
                 );
                 assert_eq!(written(&text), serde_json::to_string(&text).unwrap(), "{text:?}");
             }
@@ -87,9 +86,9 @@ mod tests {
     }
 
     #[test]
-    fn the_empty_text_and_one_that_is_escaped_throughout() {
+    fn empty_and_fully_escaped_text_match_serde_json() {
         assert_eq!(written(""), r#""""#);
-        for length in 0..3 * LANES {
+        for length in 0..3 * BLOCK_BYTES {
             let text = "\"\u{1}\\".repeat(length);
             assert_eq!(written(&text), serde_json::to_string(&text).unwrap());
         }
@@ -99,7 +98,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn any_text_is_written_as_serde_json_does(text in any::<String>()) {
+        fn arbitrary_text_matches_serde_json(text in any::<String>()) {
             prop_assert_eq!(written(&text), serde_json::to_string(&text).unwrap());
         }
     }

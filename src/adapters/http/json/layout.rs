@@ -1,13 +1,14 @@
 //! The bodies of `/layout`. `lally layout` reads the same types.
 
+#![expect(missing_docs, reason = "`docs/api.md` explains the fields")]
+
+use lally_clients::errors::ApiError;
+use lally_domain::NodeId;
+use lally_domain::layout::{NodeUse, PartitionSet};
+use lally_ports::{CrossSlot, LayoutChange};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
-
-use crate::adapters::clients::errors::ApiError;
-use crate::domain::NodeId;
-use crate::domain::layout::{NodeUse, PartitionSet};
-use crate::ports::{CrossSlot, LayoutChange};
 
 use super::fields::parse;
 use super::option_fields::{Copies, Optional};
@@ -15,28 +16,29 @@ use super::render::Id;
 
 const FORM: &str = r#"{"action": "apply", "pause" or "recover"}, {"action": "copies", "copies": a whole number from 1 to 9} or {"action": "remove" or "add", "node": a node id}, optionally with "dry_run": true"#;
 
-/// The response. `docs/api.md` explains the fields.
+/// The response of `/layout`. `docs/api.md` explains the fields.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Layout")]
-pub(crate) struct LayoutAnswer {
+pub struct LayoutResponse {
     #[schemars(extend("const" = "success"))]
-    pub(crate) status: String,
-    pub(crate) version: u64,
-    /// A number, or `"all"`.
+    pub status: String,
+    pub version: u64,
+    /// How many nodes hold each key: a number, or `"all"`.
     #[schemars(extend("oneOf" = [{ "type": "integer", "minimum": 1 }, { "const": "all" }]))]
-    pub(crate) copies: Json,
-    pub(crate) paused: bool,
+    pub copies: Json,
+    pub paused: bool,
     #[schemars(with = "Option<Id>")]
-    pub(crate) leader: Option<NodeId>,
-    pub(crate) settled: bool,
-    pub(crate) to_move: usize,
-    pub(crate) waits_for: Option<String>,
-    pub(crate) partitions_short: u64,
-    pub(crate) partitions_down: u64,
-    pub(crate) nodes: Vec<NodeAnswer>,
-    pub(crate) shards: Vec<ShardAnswer>,
-    pub(crate) moves: Vec<MoveAnswer>,
-    /// It has names of keys, so it is only for admins.
+    pub leader: Option<NodeId>,
+    pub settled: bool,
+    pub to_move: usize,
+    pub waits_for: Option<String>,
+    pub partitions_short: u64,
+    pub partitions_down: u64,
+    pub nodes: Vec<LayoutNode>,
+    pub shards: Vec<LayoutShard>,
+    pub moves: Vec<LayoutMove>,
+    /// The commands that clients have used in a way that a partitioned cluster rejects. It contains key names, so it
+    /// is only for admins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<Json>", extend("items" = {
         "type": "object", "required": ["command", "count", "keys"],
@@ -45,51 +47,52 @@ pub(crate) struct LayoutAnswer {
             "keys": { "type": "array", "items": { "type": "string" } },
         },
     }))]
-    pub(crate) cross_slot: Option<Vec<CrossSlot>>,
+    pub cross_slot: Option<Vec<CrossSlot>>,
 }
 
-/// A node. The addresses are missing if it is no member, and the last fields if it does not answer.
+/// A node in the layout. The addresses are missing if it is not in the cluster, and the last fields if it does not
+/// respond.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct NodeAnswer {
+pub struct LayoutNode {
     #[schemars(with = "Id")]
-    pub(crate) id: NodeId,
-    pub(crate) http_addr: Option<String>,
-    pub(crate) grpc_addr: Option<String>,
-    pub(crate) zone: String,
+    pub id: NodeId,
+    pub http_addr: Option<String>,
+    pub grpc_addr: Option<String>,
+    pub zone: String,
     #[schemars(with = "String", extend("enum" = [NodeUse::Active, NodeUse::Removed, NodeUse::Replaced, NodeUse::Lost]))]
-    pub(crate) state: NodeUse,
-    pub(crate) up: bool,
-    pub(crate) voter: bool,
-    pub(crate) partitions: usize,
-    pub(crate) planned: usize,
-    pub(crate) strays: Option<usize>,
-    pub(crate) keys: Option<u64>,
-    pub(crate) live_bytes: Option<u64>,
-    pub(crate) max_memory: Option<u64>,
+    pub state: NodeUse,
+    pub up: bool,
+    pub voter: bool,
+    pub partitions: usize,
+    pub planned: usize,
+    pub unowned: Option<usize>,
+    pub keys: Option<u64>,
+    pub live_bytes: Option<u64>,
+    pub max_memory: Option<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ShardAnswer {
+pub struct LayoutShard {
     #[schemars(with = "Vec<Id>")]
-    pub(crate) owners: Vec<NodeId>,
+    pub owners: Vec<NodeId>,
     #[schemars(with = "Option<Id>")]
-    pub(crate) home: Option<NodeId>,
-    pub(crate) partitions: usize,
+    pub primary: Option<NodeId>,
+    pub partitions: usize,
     #[schemars(with = "Vec<[u16; 2]>")]
-    pub(crate) ranges: PartitionSet,
+    pub ranges: PartitionSet,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MoveAnswer {
+pub struct LayoutMove {
     #[schemars(with = "Vec<Id>")]
-    pub(crate) from: Vec<NodeId>,
+    pub from: Vec<NodeId>,
     #[schemars(with = "Vec<Id>")]
-    pub(crate) to: Vec<NodeId>,
-    pub(crate) partitions: usize,
+    pub to: Vec<NodeId>,
+    pub partitions: usize,
     #[schemars(with = "Vec<[u16; 2]>")]
-    pub(crate) ranges: PartitionSet,
-    pub(crate) switched: bool,
-    pub(crate) waits_for: String,
+    pub ranges: PartitionSet,
+    pub switched: bool,
+    pub waits_for: String,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -105,7 +108,7 @@ pub(crate) struct LayoutRequest {
     copies: Optional<Copies>,
     #[serde(default)]
     node: Optional<Id>,
-    /// Only check the change.
+    /// Validates the change without applying it.
     #[serde(default)]
     dry_run: bool,
 }

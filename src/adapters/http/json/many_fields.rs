@@ -1,13 +1,13 @@
 //! Parses the bodies of calls for many keys or members.
 
+use lally_clients::errors::ApiError;
+use lally_formats::entry_json::JsonBytes;
+use lally_formats::export::Format;
+use lally_ports::{Listing, MemberListing, RequestOptions};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::adapters::clients::errors::ApiError;
-use crate::adapters::entry_json::JsonBytes;
-use crate::adapters::http::request::limits::SizeLimits;
-use crate::adapters::transfer::export::Format;
-use crate::ports::{Listing, MemberListing, RequestOptions};
+use crate::request::limits::SizeLimits;
 
 use super::fields::{
     AddRequest, DataRequest, ExpireRequest, GetRequest, IncrementRequest, KEY_FORM, KeyField,
@@ -18,7 +18,7 @@ use super::option_fields::{Limit, Optional, Quorum, Timeout, options};
 /// The maximum number of operations in a batch.
 const MAX_OPERATIONS: usize = 1_000;
 
-/// Whole numbers below 2^48.
+/// The regular expression for a cursor: a whole number below 2^48.
 pub(crate) const CURSOR_PATTERN: &str = "^([0-9]{1,14}|[0-1][0-9]{14}|2[0-7][0-9]{13}|280[0-9]{12}|281[0-3][0-9]{11}\
     |2814[0-6][0-9]{10}|28147[0-3][0-9]{9}|281474[0-8][0-9]{8}|2814749[0-6][0-9]{7}\
     |28147497[0-5][0-9]{6}|281474976[0-6][0-9]{5}|28147497670[0-9]{4}\
@@ -50,7 +50,7 @@ pub(crate) fn parse_batch(body: &[u8], limits: SizeLimits) -> Result<Vec<DataReq
     requests.collect()
 }
 
-/// Parses a listing.
+/// Parses the body of `POST /keys`.
 pub(crate) fn parse_listing(body: &[u8]) -> Result<Listing, ApiError> {
     let fields: KeysRequest<'_> = parse(or_empty(body), LIST_FORM, "")?;
     let wrong = |what: &str| ApiError::bad_request(format!("{what}; expected {LIST_FORM}"));
@@ -59,7 +59,7 @@ pub(crate) fn parse_listing(body: &[u8]) -> Result<Listing, ApiError> {
     Ok(Listing { prefix: prefix(fields.prefix.0), from, limit: fields.limit.or_default() })
 }
 
-/// Parses a listing of members.
+/// Parses the body of `POST /members`.
 pub(crate) fn parse_members(body: &[u8]) -> Result<(MemberListing, RequestOptions), ApiError> {
     let fields: MembersRequest<'_> = parse(body, KEY_FORM, OPTIONAL_MEMBERS_FIELDS)?;
     let start = fields.key.with(&fields.cursor)?;
@@ -68,20 +68,20 @@ pub(crate) fn parse_members(body: &[u8]) -> Result<(MemberListing, RequestOption
     Ok((listing, options(fields.quorum, fields.timeout_ms)))
 }
 
-/// Parses a count. Returns the prefix.
+/// Parses the body of `POST /count`. Returns the prefix.
 pub(crate) fn parse_count(body: &[u8]) -> Result<Vec<u8>, ApiError> {
     let fields: CountRequest<'_> = parse(or_empty(body), COUNT_FORM, "")?;
     Ok(prefix(fields.prefix.0))
 }
 
-/// Parses an export. Returns the prefix and the format.
+/// Parses the body of `POST /export`. Returns the prefix and the format.
 pub(crate) fn parse_export(body: &[u8]) -> Result<(Vec<u8>, Format), ApiError> {
     let fields: ExportRequest<'_> =
         parse(or_empty(body), r#"{"prefix": string, "format": "json" or "rdb"}"#, "")?;
     Ok((prefix(fields.prefix), fields.format))
 }
 
-/// Every field is optional, so the body is, too.
+/// Treats an empty body as `{}`, for requests whose fields are all optional.
 pub(crate) fn or_empty(body: &[u8]) -> &[u8] {
     if body.is_empty() { b"{}" } else { body }
 }
@@ -172,12 +172,13 @@ pub(crate) struct MembersRequest<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::http::json::{fields::Action, option_fields::PAGE_KEYS};
-    use crate::domain::{Cursor, QuorumSpec};
+    use crate::json::fields::Action;
+    use crate::json::option_fields::PAGE_KEYS;
+    use lally_domain::{Cursor, QuorumSpec};
     use std::time::Duration;
 
     #[test]
-    fn members_continue_at_the_cursor_also_under_its_former_name() {
+    fn members_request_accepts_cursor_or_after_alias() {
         let after = |body: &str| parse_members(body.as_bytes()).unwrap().0.after;
         assert_eq!(after(r#"{"key":"k"}"#), None);
         for body in [r#"{"key":"k","cursor":"m"}"#, r#"{"key":"k","after":"m"}"#] {
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_options_of_a_batch_apply_to_operations_without_their_own() {
+    fn batch_options_are_defaults_for_its_operations() {
         let body = br#"{"operations":[{"get":{"key":"a"}},{"add":{"key":"b","value":"v","quorum":1,
             "ttl_ms":5}},{"remove":{"key":"c"}},{"expire":{"key":"d","ttl_ms":null}}],"quorum":"all"}"#;
         let all = Some(QuorumSpec::All);
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_refused_as_a_whole_with_the_operation_that_is_wrong() {
+    fn invalid_operation_rejects_whole_batch_and_is_named() {
         let many =
             format!(r#"{{"operations":[{}]}}"#, vec![r#"{"get":{"key":"a"}}"#; 1_001].join(","));
         for (body, said) in [
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_needs_no_field() {
+    fn all_listing_fields_are_optional() {
         let all = Listing { prefix: Vec::new(), from: Cursor::default(), limit: PAGE_KEYS };
         assert_eq!(parse_listing(b"").unwrap(), all);
         assert_eq!(parse_listing(b"{}").unwrap(), all);

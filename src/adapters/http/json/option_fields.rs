@@ -4,12 +4,11 @@ use std::fmt;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use lally_domain::QuorumSpec;
+use lally_ports::{Consistency, MAX_COPIES, RequestOptions};
 use schemars::JsonSchema;
 use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
-
-use crate::domain::QuorumSpec;
-use crate::ports::{Consistency, MAX_COPIES, RequestOptions};
 
 /// The longest timeout that a client may request.
 pub(crate) const MAX_TIMEOUT_MS: u64 = 10_000;
@@ -17,7 +16,7 @@ pub(crate) const MAX_TIMEOUT_MS: u64 = 10_000;
 /// The maximum number of keys in a page.
 const MAX_PAGE_KEYS: u64 = 10_000;
 
-/// The number of keys in a page if the request does not say.
+/// The default number of keys in a page.
 pub(super) const PAGE_KEYS: usize = 1_000;
 
 /// The longest time to live: 100 years.
@@ -58,7 +57,7 @@ macro_rules! field {
 }
 
 field! {
-    /// A number of nodes, majority or all, instead of the configured quorum.
+    /// Overrides the configured quorum: a number of nodes, majority or all.
     #[schemars(with = "serde_json::Value", extend("oneOf" = [
         { "type": "integer", "minimum": 1, "maximum": u32::MAX },
         { "type": "string", "enum": ["majority", "all"] },
@@ -66,7 +65,7 @@ field! {
     Quorum(QuorumSpec) = QuorumVisitor
 }
 field! {
-    /// Milliseconds, instead of the configured timeout.
+    /// Overrides the configured timeout, in milliseconds.
     #[schemars(extend("minimum" = 1, "maximum" = MAX_TIMEOUT_MS))]
     Timeout(u64) = WholeVisitor("timeout_ms", MAX_TIMEOUT_MS)
 }
@@ -76,7 +75,7 @@ field! {
     Ttl(u64) = WholeVisitor("ttl_ms", MAX_TTL_MS)
 }
 field! {
-    /// The length of a page.
+    /// The maximum number of items in a page.
     #[schemars(extend("minimum" = 1, "maximum" = MAX_PAGE_KEYS, "default" = PAGE_KEYS))]
     Limit(u64) = WholeVisitor("limit", MAX_PAGE_KEYS)
 }
@@ -134,7 +133,7 @@ impl Visitor<'_> for QuorumVisitor {
     }
 }
 
-/// A field with a whole number from 1: its name, and the highest number.
+/// Parses a field with a whole number from 1 to a maximum. Holds the name of the field and the maximum.
 struct WholeVisitor(&'static str, u64);
 
 impl Visitor<'_> for WholeVisitor {
@@ -159,7 +158,8 @@ impl Visitor<'_> for WholeVisitor {
     }
 }
 
-/// In JSON, `2.0` is the same number as `2`, and some clients write it like that.
+/// Converts a float to an integer if it is one. In JSON, `2.0` is the same number as `2`, and some clients write
+/// it like that.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_precision_loss,

@@ -7,13 +7,12 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
-
-use crate::adapters::clients::reply_budget::Reservation;
-use crate::domain::Value;
+use lally_clients::reply_budget::Reservation;
+use lally_domain::Value;
 
 #[derive(Debug)]
 pub(crate) struct Pieces {
-    /// Empty after it was sent.
+    /// The first buffer. Empty after it was sent.
     first: Bytes,
     /// The other two buffers, in order. Boxed, because nearly all bodies have only one.
     rest: Option<Box<[Bytes; 2]>>,
@@ -98,7 +97,7 @@ impl Body for Pieces {
     }
 }
 
-/// The bytes of a value. It stays in memory until it has been sent to everybody.
+/// Keeps a value in memory until every response that contains it has been sent.
 struct Held(Value);
 
 impl AsRef<[u8]> for Held {
@@ -109,10 +108,9 @@ impl AsRef<[u8]> for Held {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use futures_util::FutureExt;
     use http_body_util::BodyExt;
-
-    use super::*;
 
     fn frames(mut body: Pieces) -> Vec<String> {
         let mut frames = Vec::new();
@@ -128,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn its_pieces_come_in_their_order_and_it_knows_how_long_they_are() {
+    fn pieces_are_sent_in_order_with_exact_size_hint() {
         assert_eq!(frames(Pieces::from(b"all".to_vec())), ["all"]);
         assert_eq!(frames(Pieces::from(Vec::new())), [""; 0]);
         let around = Pieces::around(b"be".to_vec(), Value::new("value"), b"after".to_vec());
@@ -138,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_value_is_not_copied() {
+    fn value_is_not_copied() {
         let value = Value::new("value");
         let place = value.as_bytes().as_ptr();
         let mut body = Pieces::around(Vec::new(), value, Vec::new());

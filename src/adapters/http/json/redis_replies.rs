@@ -6,28 +6,28 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::iter::{from_fn, repeat_n};
 
+use lally_formats::entry_json::JsonBytes;
+use lally_formats::resp::{Decoder, Header};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::ser::Error;
 use serde::{Serialize, Serializer};
 
-use crate::adapters::entry_json::JsonBytes;
-
-/// JavaScript rounds larger numbers.
+/// The largest integer that JavaScript represents exactly.
 const MAX_EXACT: u64 = (1 << 53) - 1;
 
-/// Replies that a node has written. They are nested at most as deeply as a script can nest them.
+/// A sequence of RESP3 replies from a node. They are nested at most as deeply as a script can nest them.
 pub(crate) struct RedisReplies(pub(crate) Vec<u8>);
 
-/// Takes the next reply from the bytes each time that it is serialized.
-pub(crate) struct RedisReply<'a>(Cell<&'a [u8]>);
+/// A cursor over RESP3 bytes. Each time it is serialized, it consumes and writes the next reply.
+pub(crate) struct RedisReply<'a>(Cell<Decoder<'a>>);
 
-/// So many pairs of replies.
+/// Serializes the given number of reply pairs, for a RESP3 map.
 struct Pairs<'a, 'b>(&'a RedisReply<'b>, usize);
 
 impl Serialize for RedisReplies {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let next = RedisReply(Cell::new(&self.0));
-        out.collect_seq(from_fn(|| (!next.0.get().is_empty()).then_some(&next)))
+        let next = RedisReply(Cell::new(Decoder::new(&self.0)));
+        out.collect_seq(from_fn(|| (!next.0.get().rest.is_empty()).then_some(&next)))
     }
 }
 
@@ -37,38 +37,33 @@ impl Serialize for Pairs<'_, '_> {
     }
 }
 
-impl<'a> RedisReply<'a> {
-    /// Takes so many bytes, and the line break behind them.
-    fn take(&self, len: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.get().split_at_checked(len)?;
-        self.0.set(rest.get(2..)?);
-        Some(taken)
-    }
-}
-
 impl Serialize for RedisReply<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         let invalid = || S::Error::custom("invalid reply");
-        let line = memchr::memchr(b'\r', self.0.get()).and_then(|len| self.take(len));
-        let (kind, text) = line.and_then(<[u8]>::split_first).ok_or_else(invalid)?;
-        let text = String::from_utf8_lossy(text);
-        match (kind, text.parse::<usize>()) {
-            (b'$' | b'=', Ok(len)) => {
-                let format = if *kind == b'=' { "txt:".len() } else { 0 };
-                let bytes = self.take(len).and_then(|it| it.get(format..));
+        let text = String::from_utf8_lossy;
+        let mut decoder = self.0.get();
+        let header = decoder.header().ok_or_else(invalid)?;
+        self.0.set(decoder);
+        match header {
+            Header::Bulk(len) | Header::Verbatim(len) => {
+                let format = if matches!(header, Header::Verbatim(_)) { "txt:".len() } else { 0 };
+                let bytes = decoder.string(len).and_then(|it| it.get(format..));
+                self.0.set(decoder);
                 JsonBytes::of_bytes(bytes.ok_or_else(invalid)?).serialize(out)
             }
-            (b'*' | b'~', Ok(len)) => out.collect_seq(repeat_n(self, len)),
-            (b'%', Ok(len)) => out.collect_map([("map", Pairs(self, len))]),
-            (b':' | b'(', _) => match text.parse::<i64>() {
-                Ok(number) if number.unsigned_abs() <= MAX_EXACT => out.serialize_i64(number),
-                _ => out.collect_map([("integer", text)]),
-            },
-            (b'+', _) => out.collect_map([("simple", text)]),
-            (b'-', _) => out.collect_map([("error", text)]),
-            (b',', _) => out.collect_map([("double", text)]),
-            (b'#', _) => out.serialize_bool(text == "t"),
-            _ => out.serialize_none(),
+            Header::Array(len) | Header::Set(len) => out.collect_seq(repeat_n(self, len)),
+            Header::Map(len) => out.collect_map([("map", Pairs(self, len))]),
+            Header::Integer(digits) | Header::BigNumber(digits) => {
+                match text(digits).parse::<i64>() {
+                    Ok(number) if number.unsigned_abs() <= MAX_EXACT => out.serialize_i64(number),
+                    _ => out.collect_map([("integer", text(digits))]),
+                }
+            }
+            Header::Simple(status) => out.collect_map([("simple", text(status))]),
+            Header::Error(error) => out.collect_map([("error", text(error))]),
+            Header::Double(number) => out.collect_map([("double", text(number))]),
+            Header::Boolean(is_true) => out.serialize_bool(is_true),
+            Header::Null | Header::Nil | Header::Push(_) | Header::Invalid => out.serialize_none(),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! The types of responses, and how they are written. Each goes into one buffer, with the fields in the documented
-//! order, and is sent together with its head. Only long values stay where they are.
+//! order, and is sent together with its head. Only long values are not copied into the buffer.
 
 use std::borrow::Cow;
 
@@ -7,15 +7,14 @@ use axum::http::{HeaderValue, Response, StatusCode, header};
 use bytes::Bytes;
 use jiff::fmt::StdIoWrite;
 use jiff::fmt::temporal::DateTimePrinter;
+use lally_clients::errors::{ApiError, Code};
+use lally_clients::stats::metrics::ClientCall;
+use lally_domain::{Found, Key, NodeId, Timestamp, Value, ValueKind};
+use lally_formats::entry_json::{JsonBytes, JsonValue};
+use lally_ports::{Answer, MemberPage, Verdict};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize, Serializer};
 use tokio::sync::OwnedSemaphorePermit;
-
-use crate::adapters::clients::errors::{ApiError, Code};
-use crate::adapters::clients::metrics::ClientCall;
-use crate::adapters::entry_json::{JsonBytes, JsonValue};
-use crate::domain::{Found, Key, NodeId, Timestamp, Value, ValueKind};
-use crate::ports::{Answer, MemberPage, Verdict};
 
 use super::json_text::{BytesAsText, is_plain};
 use super::pieces::Pieces;
@@ -30,10 +29,10 @@ const NANOSECONDS: DateTimePrinter = DateTimePrinter::new().precision(Some(9));
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const BINARY: &str = "application/octet-stream";
 
-/// Space for a response without its key and value.
+/// The buffer capacity for a response, not counting its key and value.
 const ENVELOPE_BYTES: usize = 256;
 
-/// Space for the fields of a member, without its name and value.
+/// The buffer capacity for the fields of a member, not counting its name and value.
 const MEMBER_BYTES: usize = 96;
 
 /// Values of at least this length are sent without copying them, unless they need escaping. Copying shorter ones
@@ -86,7 +85,7 @@ pub(crate) struct Success<T> {
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Done<'a> {
+pub(crate) struct ResultBody<'a> {
     pub(crate) message: &'a str,
 }
 
@@ -105,7 +104,8 @@ pub(crate) struct Refusal<'a> {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "{T}")]
 pub(crate) struct Envelope<'a, T> {
-    /// partial: fewer nodes than required answered. A write may have happened, and will spread.
+    /// Whether the quorum was met. With partial, fewer nodes than required replied. A write may still have happened,
+    /// and will be replicated.
     #[schemars(extend("enum" = ["success", "partial"]))]
     status: &'static str,
     key: JsonBytes<'a>,
@@ -125,12 +125,12 @@ struct QuorumCounts {
 }
 
 #[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Answer")]
+#[schemars(rename = "DataResponse")]
 pub(crate) struct Versioned<'a> {
     value: StoredValue<'a>,
     /// The version of the value; null if the key does not exist.
     timestamp: Option<Time>,
-    /// Absent if it never expires.
+    /// When the value expires. Absent if it never does.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Time")]
     expires: Option<Time>,
@@ -149,7 +149,7 @@ pub(crate) struct Members<'a> {
     page: Vec<ListedMember<'a>>,
     /// The cursor of the next page; null at the end.
     next: Option<JsonBytes<'a>>,
-    /// Absent if it never expires.
+    /// When the key expires. Absent if it never does.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Time")]
     expires: Option<Time>,
@@ -160,14 +160,14 @@ struct ListedMember<'a> {
     member: JsonBytes<'a>,
     value: StoredValue<'a>,
     timestamp: Time,
-    /// Absent if it never expires.
+    /// When the member expires. Absent if it never does.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Time")]
     expires: Option<Time>,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Batch {
+pub(crate) struct BatchBody {
     status: WorstStatus,
     // The results are JSON already, so `batch` inserts them.
     #[schemars(schema_with = "results_schema")]
@@ -180,7 +180,7 @@ fn results_schema(types: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "array", "items": { "oneOf": [answer, expiry, types.subschema_for::<Refusal>()] } })
 }
 
-/// The body of a response to a batch, and the turn that it ends when it is sent.
+/// The body of a response to a batch. It holds the batch's concurrency permit until it is sent.
 struct BodyWithPermit {
     out: Vec<u8>,
     _turn: OwnedSemaphorePermit,
@@ -202,7 +202,7 @@ pub(crate) enum WorstStatus {
 }
 
 /// The response to a call that returns a value. `known_as_plain` means that the value needs no escaping.
-pub(crate) fn answer(
+pub(crate) fn respond(
     key: &Key,
     answer: &Answer,
     message: &str,
@@ -254,14 +254,15 @@ pub(crate) fn members(key: &Key, page: &MemberPage) -> Response<ResponseBody> {
     document(envelope(key, &page.answer, fields, &message, length))
 }
 
-/// The response to `/batch`, with the responses to its operations. The turn ends when the body is sent.
+/// The response to `/batch`, with the responses to its operations. The permit `turn` is released when the body is
+/// sent.
 pub(crate) fn batch(
     status: WorstStatus,
     results: &[Vec<u8>],
     turn: OwnedSemaphorePermit,
 ) -> Response<ResponseBody> {
     let length: usize = results.iter().map(|result| result.len() + 1).sum();
-    let mut out = to_json(&Batch { status, results: [] }, length);
+    let mut out = to_json(&BatchBody { status, results: [] }, length);
     let end = out.split_off(out.len() - "]}".len());
     for (index, result) in results.iter().enumerate() {
         out.extend((index > 0).then_some(b','));
@@ -368,7 +369,7 @@ fn envelope(
     to_json(&body, key.stored().len() + data_bytes)
 }
 
-/// `data_bytes` estimates the length of the keys and values in the body.
+/// Serializes a body. `data_bytes` estimates the length of the keys and values in it.
 fn to_json(body: &impl Serialize, data_bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(ENVELOPE_BYTES + data_bytes);
     // This cannot fail: memory accepts every write.
@@ -379,8 +380,8 @@ fn to_json(body: &impl Serialize, data_bytes: usize) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ports::WaitTimes;
     use http_body_util::BodyExt;
+    use lally_ports::WaitTimes;
     use proptest::prelude::*;
 
     fn shown(timestamp: u64) -> String {
@@ -418,8 +419,8 @@ mod tests {
             wait_times: WaitTimes::default(),
         };
         let key = Key::new("k").unwrap();
-        let body = super::answer(&key, &answer, &message(ClientCall::Get, &key, &answer), false)
-            .into_body();
+        let body =
+            respond(&key, &answer, &message(ClientCall::Get, &key, &answer), false).into_body();
         let declared = hyper::body::Body::size_hint(&body).exact();
         let bytes = body.collect().await.unwrap().to_bytes();
         assert_eq!(declared, Some(bytes.len() as u64));
@@ -427,7 +428,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_value_is_the_same_in_the_answer_however_long_it_is_and_whatever_is_in_it() {
+    async fn value_renders_identically_at_any_length_and_with_escapes() {
         for length in [0, 1, LONG_VALUE_BYTES - 1, LONG_VALUE_BYTES, LONG_VALUE_BYTES + 1] {
             for end in ["", "\"", "\\", "\n", "é"] {
                 let value = "v".repeat(length) + end;
@@ -441,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missed_quorum_says_how_many_answered_and_what_that_means() {
+    fn missed_quorum_message_gives_count_and_consequence() {
         let answered = "Only 1 of the 3 nodes required by the quorum answered in time; ";
         for (call, timestamp, consequence) in [
             (ClientCall::Get, Some(1), "this is the newest value among their answers."),
@@ -462,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_could_not_be_confirmed_says_what_may_follow() {
+    fn unconfirmed_read_message_warns_of_older_version() {
         let mut answer = Answer {
             verdict: Verdict::Partial,
             value: None,
@@ -483,7 +484,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_value_that_would_break_the_frame_is_escaped() {
+    async fn json_injection_in_key_or_value_is_escaped() {
         let text = "\",\"status\":\"x\0\n🦀";
         let found = Answer {
             verdict: Verdict::Success,
@@ -494,7 +495,7 @@ mod tests {
             achieved: 1,
             wait_times: WaitTimes::default(),
         };
-        let body = answer(&Key::new(text).unwrap(), &found, "", false).into_body();
+        let body = respond(&Key::new(text).unwrap(), &found, "", false).into_body();
         let bytes = body.collect().await.unwrap().to_bytes();
         let json: serde_json::Value = serde_json::from_slice(&bytes).unwrap();
         assert_eq!((&json["key"], &json["value"]), (&text.into(), &text.into()));
@@ -505,7 +506,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn later_timestamps_show_as_larger_texts(a in any::<u64>(), b in any::<u64>()) {
+        fn timestamp_text_sorts_chronologically(a in any::<u64>(), b in any::<u64>()) {
             prop_assert_eq!(a.cmp(&b), shown(a).cmp(&shown(b)));
         }
     }

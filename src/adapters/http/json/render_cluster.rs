@@ -2,35 +2,30 @@
 
 use std::collections::BTreeMap;
 
+use lally_domain::{NodeId, NodeInfo, NodeState};
+use lally_ports::{ClientApi, ClusterStatus, Holdings};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::domain::{Member, MemberState, NodeId};
-use crate::ports::{ClientApi, ClusterStatus};
-
 use super::render::{Id, Time};
 
-pub(crate) const STATES: [MemberState; 5] = [
-    MemberState::Joining,
-    MemberState::Alive,
-    MemberState::Suspect,
-    MemberState::Down,
-    MemberState::Left,
-];
+pub(crate) const STATES: [NodeState; 5] =
+    [NodeState::Joining, NodeState::Alive, NodeState::Suspect, NodeState::Down, NodeState::Left];
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Cluster<'a> {
     #[serde(rename = "cluster")]
     name: &'a str,
     node: ThisNode<'a>,
-    members: Vec<OtherNode<'a>>,
+    #[serde(rename = "members")]
+    nodes: Vec<OtherNode<'a>>,
     keys: u64,
     tombstones: u64,
-    /// Two nodes with the same digest hold the same data.
+    /// A hash of this node's data. Two nodes with the same digest hold the same data.
     digest: String,
-    horizon: Option<Time>,
+    gc_watermark: Option<Time>,
     term: u64,
-    /// Only if the cluster is partitioned.
+    /// How many nodes hold each key. Only present if the cluster is partitioned.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "usize")]
     copies: Option<usize>,
@@ -43,10 +38,10 @@ struct Node<'a> {
     http_addr: &'a str,
     #[schemars(extend("enum" = STATES.map(state_name)))]
     state: &'static str,
-    home: bool,
-    /// Of how many of the 4,096 partitions it is the home node.
-    home_partitions: usize,
-    /// Where Redis clients reach it, if it has a Redis port and has told this node.
+    primary: bool,
+    /// The number of partitions, out of 4,096, for which the node is the primary.
+    primary_partitions: usize,
+    /// The address for Redis clients, if the node has a Redis port and has reported it to this node.
     redis_addr: Option<&'a str>,
 }
 
@@ -60,7 +55,6 @@ struct ThisNode<'a> {
 }
 
 #[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Member")]
 struct OtherNode<'a> {
     #[serde(flatten)]
     node: Node<'a>,
@@ -80,26 +74,26 @@ impl<'a> Cluster<'a> {
         api: &dyn ClientApi,
         redis_addrs: &'a BTreeMap<NodeId, String>,
     ) -> Self {
-        let (layout, mut homes) = (api.layout(), BTreeMap::<_, usize>::new());
+        let (layout, mut primaries) = (api.layout(), BTreeMap::<_, usize>::new());
         for (id, shard) in layout.shards() {
-            let home = if layout.is_partitioned() {
-                api.home_of(*id)
+            let primary = if layout.is_partitioned() {
+                api.primary_of(*id)
             } else {
-                status.home.map(|it| it.node)
+                status.primary.map(|it| it.node)
             };
-            *homes.entry(home).or_default() += shard.partitions.len();
+            *primaries.entry(primary).or_default() += shard.partitions.len();
         }
-        let node = |member: &'a Member, state| Node {
-            id: Id(member.id),
-            grpc_addr: &member.grpc_addr,
-            http_addr: &member.http_addr,
+        let node = |peer: &'a NodeInfo, state| Node {
+            id: Id(peer.id),
+            grpc_addr: &peer.grpc_addr,
+            http_addr: &peer.http_addr,
             state: state_name(state),
-            home: status.home.is_some_and(|home| home.node == member.id),
-            home_partitions: homes.get(&Some(member.id)).copied().unwrap_or(0),
-            redis_addr: redis_addrs.get(&member.id).map(String::as_str),
+            primary: status.primary.is_some_and(|primary| primary.node == peer.id),
+            primary_partitions: primaries.get(&Some(peer.id)).copied().unwrap_or(0),
+            redis_addr: redis_addrs.get(&peer.id).map(String::as_str),
         };
-        let members = status.members.iter().map(|other| OtherNode {
-            node: node(&other.member, other.state),
+        let nodes = status.nodes.iter().map(|other| OtherNode {
+            node: node(&other.node, other.state),
             hints: other.hints,
             in_sync: other.in_sync,
             clock_offset_ms: other.clock_offset_ms,
@@ -109,20 +103,20 @@ impl<'a> Cluster<'a> {
             keys: other.calls.holdings.map(|held| held.keys),
             memory_bytes: other.calls.holdings.map(|held| held.memory_bytes),
         });
-        let held = status.store.holdings();
+        let held = Holdings::from(status.store);
         Self {
             name: &status.cluster,
             node: ThisNode {
-                node: node(&status.node.member, status.node.state),
+                node: node(&status.node.node, status.node.state),
                 version: &status.node.version,
                 keys: held.keys,
                 memory_bytes: held.memory_bytes,
             },
-            members: members.collect(),
+            nodes: nodes.collect(),
             keys: status.store.keys,
             tombstones: status.store.tombstones,
             digest: status.digest.to_string(),
-            horizon: status.horizon.map(Time),
+            gc_watermark: status.gc_watermark.map(Time),
             term: status.term,
             copies: layout.is_partitioned().then_some(layout.copies),
         }
@@ -130,12 +124,12 @@ impl<'a> Cluster<'a> {
 }
 
 /// The name of a state in `/cluster` and in the metrics.
-pub(crate) const fn state_name(state: MemberState) -> &'static str {
+pub(crate) const fn state_name(state: NodeState) -> &'static str {
     match state {
-        MemberState::Joining => "joining",
-        MemberState::Alive => "alive",
-        MemberState::Suspect => "suspect",
-        MemberState::Down => "down",
-        MemberState::Left => "left",
+        NodeState::Joining => "joining",
+        NodeState::Alive => "alive",
+        NodeState::Suspect => "suspect",
+        NodeState::Down => "down",
+        NodeState::Left => "left",
     }
 }

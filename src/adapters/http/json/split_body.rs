@@ -1,17 +1,17 @@
-//! `SplitBody`: a request body without its long text, for a JSON parser that looks at every byte. For a long value,
-//! that would be most of the cost of reading the request. With it, a write of 64 KiB or 1 MiB takes 8 to 10 % less CPU
-//! time in all (`docs/performance.md`).
+//! `SplitBody`: a request body with its long string cut out, so that the JSON parser does not scan it byte by
+//! byte. For a long value, that would be most of the cost of reading the request. With it, a write of 64 KiB or 1
+//! MiB takes 8 to 10 % less CPU time in all (`docs/performance.md`).
 
 use super::json_text::plain_bytes;
 
-/// Parsing shorter text costs less than cutting it out.
+/// The minimum length of a string that is cut out. Parsing a shorter one costs less than cutting it out.
 const LONG_TEXT_BYTES: usize = 4 * 1_024;
 
 #[derive(Debug)]
 pub(crate) struct SplitBody<'a> {
     /// The body with an empty string instead of the text. It is valid JSON if the whole body is.
     around: Vec<u8>,
-    /// The position of the text in it.
+    /// The position in `around` at which the text was cut out.
     at: usize,
     /// The opening quote and the text. It has no escape sequences.
     pub(crate) quoted: &'a str,
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_long_text_without_escapes_is_cut_out() {
+    fn first_long_unescaped_string_is_cut_out() {
         let (text, escaped) = (long("ä"), long(r#"\""#));
         let body = format!(r#"{{"a\"b":"{escaped}","" : "c","value":"{text}","d":"{text}"}}"#);
         let cut = SplitBody::of(body.as_bytes()).unwrap();
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_empty_text_in_its_place_is_its_place() {
+    fn was_at_matches_only_placeholder_string() {
         let body = format!(r#"{{"a":"","value":"{}"}}"#, long("x"));
         let cut = SplitBody::of(body.as_bytes()).unwrap();
         let around = std::str::from_utf8(cut.around()).unwrap();
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_cut_out_of_what_has_no_long_text_or_is_no_json() {
+    fn body_without_valid_long_string_is_not_split() {
         let text = long("x");
         for body in [
             String::new(),

@@ -1,8 +1,7 @@
 //! The HTTP status of each error code.
 
 use axum::http::StatusCode;
-
-use crate::adapters::clients::errors::Code;
+use lally_clients::errors::Code;
 
 pub(crate) const fn status(code: Code) -> StatusCode {
     match code {
@@ -29,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_was_refused_looks_like_a_success() {
+    fn every_error_code_maps_to_4xx_or_5xx() {
         for code in Code::ALL {
             assert!(status(code).is_client_error() || status(code).is_server_error(), "{code:?}");
         }

@@ -2,10 +2,9 @@
 
 use std::fmt;
 
+use lally_ports::DeliveryStats;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
-
-use crate::ports::DeliveryStats;
 
 type Count = fn(&DeliveryStats) -> u64;
 
@@ -23,7 +22,7 @@ const GAUGES: [(&str, &str, Count); 2] = [
     ("queue_bytes", "Bytes of the changes waiting for delivery", |of| of.queued_bytes),
 ];
 
-/// Writes nothing if there are no such hooks.
+/// Encodes the webhook metrics. Writes nothing if there are no webhooks.
 pub(crate) fn encode(hooks: &[DeliveryStats], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     if hooks.is_empty() {
         return Ok(());

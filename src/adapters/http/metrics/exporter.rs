@@ -8,6 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use lally_clients::stats::command_stats::CommandTotals;
+use lally_clients::stats::metrics::{BOUNDS, ClientCall, Metrics, Outcome};
+use lally_domain::{MemoryState, NodeState};
+use lally_ports::{
+    ClientApi, ClusterStatus, ComparisonStats, LogStats, NodeStats, PeerError, PeerStatus,
+    ReloadStats, ReplyTimes, SyncTimes,
+};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
@@ -15,16 +22,10 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
-use crate::adapters::http::json::render_cluster::{STATES, state_name};
-use crate::domain::{MemberState, MemoryState};
-use crate::ports::{
-    ClientApi, ClusterStatus, ComparisonStats, LogStats, MemberStatus, NodeStats, PeerError,
-    ReloadStats, ReplyTimes, SyncTimes,
-};
+use crate::json::render_cluster::{STATES, state_name};
 
 use super::process::ProcessCollector;
 use super::{delivery_metrics, layout_metrics};
-use crate::adapters::clients::metrics::{BOUNDS, ClientCall, Metrics, Outcome};
 
 /// The media type of what [`Exporter::render`] returns.
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -69,17 +70,17 @@ impl Collector for Scrape {
         self.encode_commands(&mut encoder)?;
         self.encode_backups(&mut encoder)?;
         let cluster = self.api.cluster();
-        Self::encode_home(&cluster, &mut encoder)?;
-        let members = cluster.members;
-        Self::encode_members(&members, &mut encoder)?;
-        Self::encode_lags(&members, &mut encoder)?;
-        Self::encode_peers(&members, &mut encoder)?;
+        Self::encode_primary(&cluster, &mut encoder)?;
+        let nodes = cluster.nodes;
+        Self::encode_peer_states(&nodes, &mut encoder)?;
+        Self::encode_lags(&nodes, &mut encoder)?;
+        Self::encode_peers(&nodes, &mut encoder)?;
         let stats = self.api.stats();
         self.encode_gauges(&stats, &mut encoder)?;
         Self::encode_disk(&stats.log, &mut encoder)?;
         Self::encode_reloads(stats.reloads, &mut encoder)?;
         self.encode_counters(&stats, &mut encoder)?;
-        layout_metrics::encode(&self.api.layout(), cluster.node.member.id, &stats, &mut encoder)?;
+        layout_metrics::encode(&self.api.layout(), cluster.node.node.id, &stats, &mut encoder)?;
         delivery_metrics::encode(&stats.deliveries, &mut encoder)
     }
 }
@@ -137,17 +138,11 @@ impl Scrape {
     }
 
     fn encode_commands(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        type Count = fn([u64; 4]) -> u64;
+        type Count = fn(CommandTotals) -> u64;
         let used = self.metrics.commands.get().map(|it| it.used()).unwrap_or_default();
         let counters: [(_, _, Count); 2] = [
-            ("redis_commands", "Redis commands by name", |[calls, _, rejected, _]| {
-                calls + rejected
-            }),
-            (
-                "redis_command_errors",
-                "Redis commands that got an error",
-                |[.., rejected, failed]| rejected + failed,
-            ),
+            ("redis_commands", "Redis commands by name", CommandTotals::requests),
+            ("redis_command_errors", "Redis commands that got an error", CommandTotals::errors),
         ];
         for (name, help, count) in counters {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
@@ -159,7 +154,7 @@ impl Scrape {
         }
         let (name, help) = ("redis_command_seconds", "Time that Redis commands took");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for (command, [_, nanos, ..]) in used {
+        for (command, CommandTotals { nanos, .. }) in used {
             let seconds = Duration::from_nanos(nanos).as_secs_f64();
             family
                 .encode_family(&[("command", command)])?
@@ -168,29 +163,28 @@ impl Scrape {
         Ok(())
     }
 
-    fn encode_members(
-        members: &[MemberStatus],
+    fn encode_peer_states(
+        nodes: &[PeerStatus],
         encoder: &mut DescriptorEncoder<'_>,
     ) -> fmt::Result {
-        let help = "Other members by state";
-        let mut family = encoder.encode_descriptor("members", help, None, MetricType::Gauge)?;
+        let help = "Other nodes by state";
+        let mut family = encoder.encode_descriptor("peers", help, None, MetricType::Gauge)?;
         for state in STATES {
-            let count = members.iter().filter(|member| member.state == state).count();
+            let count = nodes.iter().filter(|node| node.state == state).count();
             family.encode_family(&[("state", state_name(state))])?.encode_gauge(&count)?;
         }
-        let hints: u64 = members.iter().map(|member| member.hints).sum();
-        let help = "Hints pending for all members";
+        let hints: u64 = nodes.iter().map(|node| node.hints).sum();
+        let help = "Hints pending for all nodes";
         encoder
             .encode_descriptor("hints_pending", help, None, MetricType::Gauge)?
             .encode_gauge(&hints)?;
-        let help = "Hints pending for a member";
-        let mut family =
-            encoder.encode_descriptor("member_hints", help, None, MetricType::Gauge)?;
-        for member in present(members) {
-            let id = member.id().to_string();
-            family.encode_family(&[("member", id.as_str())])?.encode_gauge(&member.hints)?;
+        let help = "Hints pending for a node";
+        let mut family = encoder.encode_descriptor("peer_hints", help, None, MetricType::Gauge)?;
+        for node in present(nodes) {
+            let id = node.id().to_string();
+            family.encode_family(&[("peer", id.as_str())])?.encode_gauge(&node.hints)?;
         }
-        Self::encode_clocks(encoder, members)
+        Self::encode_clocks(encoder, nodes)
     }
 
     fn encode_backups(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
@@ -215,100 +209,100 @@ impl Scrape {
         Ok(())
     }
 
-    fn encode_home(cluster: &ClusterStatus, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let is_home = cluster.home.is_some_and(|home| home.node == cluster.node.member.id);
+    fn encode_primary(cluster: &ClusterStatus, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let is_primary =
+            cluster.primary.is_some_and(|primary| primary.node == cluster.node.node.id);
         for (name, help, value) in [
-            ("home", "1 if this node is the home node, else 0", u64::from(is_home)),
+            ("primary", "1 if this node is the primary, else 0", u64::from(is_primary)),
             (
-                "home_known",
-                "1 if this node is the home node or hears it, else 0",
-                u64::from(cluster.home.is_some()),
+                "primary_known",
+                "1 if this node is the primary or in contact with it, else 0",
+                u64::from(cluster.primary.is_some()),
             ),
-            ("home_term", "The term of the home node", cluster.term),
+            ("primary_term", "The term of the primary", cluster.term),
         ] {
             encoder.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&value)?;
         }
         Ok(())
     }
 
-    fn encode_lags(members: &[MemberStatus], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        type Value = fn(&MemberStatus) -> Option<f64>;
+    fn encode_lags(nodes: &[PeerStatus], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        type Value = fn(&PeerStatus) -> Option<f64>;
         let gauges: [(_, _, Value); 3] = [
-            ("member_in_sync", "1 if a member is in sync, else 0", |member| {
-                Some(f64::from(u8::from(member.in_sync)))
+            ("peer_in_sync", "1 if a node is in sync, else 0", |node| {
+                Some(f64::from(u8::from(node.in_sync)))
             }),
-            ("member_lag_seconds", "Time since a member was last in sync", |member| {
-                member.lag.map(|lag| lag.as_secs_f64())
+            ("peer_lag_seconds", "Time since a node was last in sync", |node| {
+                node.lag.map(|lag| lag.as_secs_f64())
             }),
-            ("member_last_heard_seconds", "Time since a member last responded", |member| {
-                member.last_heard.map(|heard| heard.as_secs_f64())
+            ("peer_last_heard_seconds", "Time since a node last responded", |node| {
+                node.last_heard.map(|heard| heard.as_secs_f64())
             }),
         ];
         for (name, help, value) in gauges {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for member in present(members) {
-                let Some(value) = value(member) else { continue };
-                let id = member.id().to_string();
-                family.encode_family(&[("member", id.as_str())])?.encode_gauge(&value)?;
+            for node in present(nodes) {
+                let Some(value) = value(node) else { continue };
+                let id = node.id().to_string();
+                family.encode_family(&[("peer", id.as_str())])?.encode_gauge(&value)?;
             }
         }
         Ok(())
     }
 
-    fn encode_peers(members: &[MemberStatus], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    fn encode_peers(nodes: &[PeerStatus], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let (name, help) = ("peer_call_duration_seconds", "Response time of a peer");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        for member in present(members) {
-            let times = &member.calls.replies;
+        for node in present(nodes) {
+            let times = &node.calls.replies;
             let bounds =
                 ReplyTimes::BOUNDS.iter().map(Duration::as_secs_f64).chain([f64::INFINITY]);
             let buckets: Vec<(f64, u64)> = bounds.zip(times.counts).collect();
             let (sum, count) = (times.total.as_secs_f64(), times.counts.iter().sum());
-            let id = member.id().to_string();
+            let id = node.id().to_string();
             family
-                .encode_family(&[("member", id.as_str())])?
+                .encode_family(&[("peer", id.as_str())])?
                 .encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
         }
         let (name, help) = ("peer_call_failures", "Calls to a peer that failed");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for member in present(members) {
-            let id = member.id().to_string();
-            for (reason, count) in PeerError::REASONS.into_iter().zip(member.calls.failures) {
+        for node in present(nodes) {
+            let id = node.id().to_string();
+            for (reason, count) in PeerError::REASONS.into_iter().zip(node.calls.failures) {
                 family
-                    .encode_family(&[("member", id.as_str()), ("reason", reason)])?
+                    .encode_family(&[("peer", id.as_str()), ("reason", reason)])?
                     .encode_counter::<NoLabelSet, _, u64>(&count, None)?;
             }
         }
         let help = "Calls waiting to be sent to a peer";
         let mut family =
             encoder.encode_descriptor("peer_calls_queued", help, None, MetricType::Gauge)?;
-        for member in present(members) {
-            let id = member.id().to_string();
-            family.encode_family(&[("member", id.as_str())])?.encode_gauge(&member.calls.queued)?;
+        for node in present(nodes) {
+            let id = node.id().to_string();
+            family.encode_family(&[("peer", id.as_str())])?.encode_gauge(&node.calls.queued)?;
         }
         Ok(())
     }
 
-    fn encode_clocks(encoder: &mut DescriptorEncoder<'_>, members: &[MemberStatus]) -> fmt::Result {
-        let (name, help) =
-            ("clock_offset_seconds", "Clock of a member minus the clock of this node");
+    fn encode_clocks(encoder: &mut DescriptorEncoder<'_>, nodes: &[PeerStatus]) -> fmt::Result {
+        let (name, help) = ("clock_offset_seconds", "Clock of a node minus the clock of this node");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for member in members {
-            let Some(ms) = member.clock_offset_ms else { continue };
-            let id = member.id().to_string();
+        for node in nodes {
+            let Some(ms) = node.clock_offset_ms else { continue };
+            let id = node.id().to_string();
             // The conversion is exact for offsets below a hundred thousand years.
             #[expect(clippy::cast_precision_loss, reason = "a clock's offset, in milliseconds")]
             let seconds = ms as f64 / 1_000.0;
-            family.encode_family(&[("member", id.as_str())])?.encode_gauge(&seconds)?;
+            family.encode_family(&[("peer", id.as_str())])?.encode_gauge(&seconds)?;
         }
         let help = "Entries refused for a timestamp in the future, by the node that set it";
         let mut family =
             encoder.encode_descriptor("clock_refusals", help, None, MetricType::Counter)?;
-        for member in members {
-            let id = member.id().to_string();
+        for node in nodes {
+            let id = node.id().to_string();
             family
                 .encode_family(&[("peer", id.as_str())])?
-                .encode_counter::<NoLabelSet, _, u64>(&member.clock_refusals, None)?;
+                .encode_counter::<NoLabelSet, _, u64>(&node.clock_refusals, None)?;
         }
         Ok(())
     }
@@ -324,7 +318,7 @@ impl Scrape {
     }
 
     fn encode_gauges(&self, stats: &NodeStats, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let NodeStats { store, log, memory_limit, horizon_age, .. } = stats;
+        let NodeStats { store, log, memory_limit, gc_watermark_age, .. } = stats;
         let ready = u64::from(self.api.readiness().is_ok());
         let in_flight = self.metrics.in_flight.load(Ordering::Relaxed) as u64;
         let awaited = self.metrics.bodies_awaited.load(Ordering::Relaxed) as u64;
@@ -340,7 +334,7 @@ impl Scrape {
             ("memory_bytes", "Bytes of memory used by the data", store.memory_bytes),
             (
                 "memory_garbage_bytes",
-                "The part of them that tombstones and expired keys take",
+                "Bytes of memory used by tombstones and expired keys",
                 store.garbage_bytes,
             ),
             (
@@ -362,7 +356,7 @@ impl Scrape {
             ("http_bodies_awaited", "Requests whose bodies are still arriving", awaited),
             (
                 "queued_writes",
-                "Commands that wait for those before them to be logged",
+                "Commands waiting for earlier commands to be logged",
                 stats.queued_writes,
             ),
             ("peer_connections", "Open connections of peers", stats.peer_connections.open),
@@ -374,10 +368,10 @@ impl Scrape {
             .encode_descriptor("build_info", "Version of this node", None, MetricType::Gauge)?
             .encode_family(&[("version", env!("CARGO_PKG_VERSION"))])?
             .encode_gauge(&1_u64)?;
-        if let Some(age) = horizon_age {
-            let help = "Age of the horizon up to which tombstones are dropped";
+        if let Some(age) = gc_watermark_age {
+            let help = "Age of the GC watermark up to which tombstones are dropped";
             encoder
-                .encode_descriptor("horizon_age_seconds", help, None, MetricType::Gauge)?
+                .encode_descriptor("gc_watermark_age_seconds", help, None, MetricType::Gauge)?
                 .encode_gauge(&age.as_secs())?;
         }
         if let Some(bytes) = memory_limit.as_bytes() {
@@ -430,7 +424,7 @@ impl Scrape {
         for (name, help, value) in [
             ("log_appended_records", "Records appended to the log", stats.log.appended),
             ("read_repairs", "Entries sent to stale replicas by read repair", stats.read_repairs),
-            ("hints_delivered", "Hints delivered to members", stats.hints_delivered),
+            ("hints_delivered", "Hints delivered to nodes", stats.hints_delivered),
             ("entries_synced", "Entries updated by anti-entropy", stats.entries_synced),
             ("comparison_rounds", "Anti-entropy rounds with a peer", stats.comparison.rounds),
             ("comparison_differing_buckets", "Buckets exchanged by anti-entropy", differing),
@@ -475,27 +469,26 @@ impl Scrape {
     }
 }
 
-/// All members that have not left.
-fn present(members: &[MemberStatus]) -> impl Iterator<Item = &MemberStatus> {
-    members.iter().filter(|member| member.state != MemberState::Left)
+/// The peers that have not left the cluster.
+fn present(nodes: &[PeerStatus]) -> impl Iterator<Item = &PeerStatus> {
+    nodes.iter().filter(|node| node.state != NodeState::Left)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::clients::command_stats::CommandStats;
-    use crate::domain::StoreStats;
-    use crate::domain::{Digest, Member, MemoryLimit, NodeId, Phase};
-    use crate::ports::{ClusterStatus, DeliveryStats, MockClientApi, NodeStatus, PeerStats};
+    use lally_clients::stats::command_stats::CommandStats;
+    use lally_domain::{Digest, MemoryLimit, NodeId, NodeInfo, Phase, StoreStats};
+    use lally_ports::{ClusterStatus, DeliveryStats, MockClientApi, NodeStatus, PeerStats};
     use std::collections::{BTreeMap, BTreeSet};
 
     /// The type and the labels of each metric. The names are those of the samples, without the suffixes of
     /// histograms.
     type Shown = BTreeMap<String, (String, BTreeSet<String>)>;
 
-    fn member(id: u64) -> Member {
+    fn node_info(id: u64) -> NodeInfo {
         let addr = format!("10.0.0.{id}:1");
-        Member {
+        NodeInfo {
             id: NodeId::new(id),
             generation: 1,
             phase: Phase::Joined,
@@ -505,24 +498,24 @@ mod tests {
     }
 
     /// A node that reports every possible value.
-    fn telling() -> MockClientApi {
+    fn fully_reporting_node() -> MockClientApi {
         let mut api = MockClientApi::new();
         api.expect_readiness().returning(|| Ok(None));
         api.expect_stats().returning(|| NodeStats {
             memory_limit: MemoryLimit::bytes(1),
-            horizon_age: Some(Duration::ZERO),
+            gc_watermark_age: Some(Duration::ZERO),
             deliveries: vec![DeliveryStats::default()],
             ..NodeStats::default()
         });
         api.expect_layout().returning(Arc::default);
         api.expect_cluster().returning(|| ClusterStatus {
             cluster: "lally".into(),
-            home: None,
+            primary: None,
             term: 0,
-            node: NodeStatus { member: member(1), state: MemberState::Alive, version: "1".into() },
-            members: vec![MemberStatus {
-                member: member(2),
-                state: MemberState::Alive,
+            node: NodeStatus { node: node_info(1), state: NodeState::Alive, version: "1".into() },
+            nodes: vec![PeerStatus {
+                node: node_info(2),
+                state: NodeState::Alive,
                 hints: 0,
                 in_sync: true,
                 lag: Some(Duration::ZERO),
@@ -534,19 +527,19 @@ mod tests {
             }],
             store: StoreStats::default(),
             digest: Digest::default(),
-            horizon: None,
+            gc_watermark: None,
         });
         api
     }
 
     fn rendered() -> String {
         let metrics = Arc::new(Metrics::default());
-        let refused = Outcome::Refused(crate::adapters::clients::errors::Code::NotFound);
+        let refused = Outcome::Refused(lally_clients::errors::Code::NotFound);
         metrics.record(ClientCall::Other, refused, Duration::ZERO);
         let commands = CommandStats::new(["get"].into_iter());
         commands.of("get", None).unwrap().record(Duration::ZERO, None, true);
         metrics.commands.set(Arc::new(commands)).unwrap();
-        Exporter::new(metrics, Arc::new(telling())).render()
+        Exporter::new(metrics, Arc::new(fully_reporting_node())).render()
     }
 
     fn shown(text: &str) -> Shown {
@@ -597,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_metrics_has_what_a_node_shows_with_types_and_labels_and_nothing_else() {
+    fn documented_metrics_match_exported_names_types_and_labels() {
         let (shown, documented) = (shown(&rendered()), documented());
         for (name, what) in &shown {
             assert_eq!(documented.get(name), Some(what), "{name} in docs/metrics.md");
@@ -655,7 +648,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dashboard_asks_for_metrics_that_exist() {
+    fn dashboard_uses_only_existing_metrics() {
         let dashboard = include_str!("../../../../docs/grafana/lally.json");
         let mut expressions = Vec::new();
         expressions_in(&serde_json::from_str(dashboard).unwrap(), &mut expressions);
@@ -664,7 +657,7 @@ mod tests {
     }
 
     #[test]
-    fn the_alarms_ask_for_metrics_that_exist() {
+    fn alert_rules_use_only_existing_metrics() {
         let rules = include_str!("../../../../docs/prometheus/lally-alerts.yml");
         let rules: serde_yaml::Value = serde_yaml::from_str(rules).unwrap();
         let rules = rules["groups"][0]["rules"].as_sequence().unwrap();
@@ -680,7 +673,7 @@ mod tests {
     }
 
     #[test]
-    fn a_metric_that_is_missing_or_has_other_labels_is_noticed() {
+    fn test_parser_extracts_metric_types_and_labels() {
         let text = "# TYPE a counter\na_total{x=\"1\",le=\"2\"} 1\n# TYPE b histogram\nb_bucket{le=\"1\"} 2\n";
         let shown = shown(text);
         assert_eq!(shown["a_total"], ("counter".into(), BTreeSet::from(["x".into()])));

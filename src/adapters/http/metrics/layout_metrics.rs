@@ -2,12 +2,11 @@
 
 use std::fmt;
 
+use lally_domain::NodeId;
+use lally_domain::layout::Layout;
+use lally_ports::NodeStats;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
-
-use crate::domain::NodeId;
-use crate::domain::layout::Layout;
-use crate::ports::NodeStats;
 
 pub(crate) fn encode(
     layout: &Layout,

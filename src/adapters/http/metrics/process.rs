@@ -46,7 +46,7 @@ fn resident_bytes() -> Option<u64> {
     resident_in(&fs::read_to_string("/proc/self/status").ok()?)
 }
 
-/// A line of the status looks like `VmRSS:     5348 kB`.
+/// The resident memory in bytes, from a line of `/proc/self/status` such as `VmRSS:     5348 kB`.
 fn resident_in(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resident_memory_is_found_among_the_lines_of_the_status() {
+    fn resident_memory_is_parsed_from_proc_status() {
         let status = "Name:\tlally\nVmRSS:\t    5348 kB\nThreads:\t3\n";
         assert_eq!(resident_in(status), Some(5_348 * 1_024));
         for other in ["", "VmRSS: many kB", "VmRSS:\t5348"] {
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_lives_has_all_of_it() {
+    fn running_process_reports_cpu_memory_and_descriptors() {
         assert!(cpu_seconds() > 0.0);
         if cfg!(target_os = "linux") {
             assert!(resident_bytes() > Some(1 << 20) && open_fds() > Some(2));

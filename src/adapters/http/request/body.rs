@@ -10,16 +10,16 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, SizeHint};
+use lally_clients::admission::{BodyMemory, RequestSlots, ReservedMemory};
+use lally_clients::errors::{ApiError, Code};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-use crate::adapters::clients::errors::{ApiError, Code};
-use crate::adapters::http::LiveOptions;
-use crate::adapters::http::request::limits::{MAX_LARGE_BODY_BYTES, SizeLimits};
+use crate::LiveOptions;
 
 use super::headers::find_header;
-use crate::adapters::clients::admission::{BodyMemory, RequestSlots, ReservedMemory};
+use super::limits::{MAX_LARGE_BODY_BYTES, SizeLimits};
 
 /// How much of a refused body is read and discarded before the response. If the connection were closed while the
 /// client is still sending, the client would not get the response.
@@ -28,8 +28,13 @@ const LINGER_BYTES: usize = 16 * 1_024 * 1_024;
 /// Up to this size, the buffer of a body that arrives in pieces grows with it.
 const SMALL_BYTES: usize = 64 * 1_024;
 
-/// A body, and the memory reserved for it if it did not arrive together with its headers.
-pub(crate) type HeldBody<'a> = (Bytes, Option<ReservedMemory<'a>>);
+/// The body of a request, completely read.
+#[derive(Debug)]
+pub(crate) struct HeldBody<'a> {
+    pub(crate) bytes: Bytes,
+    /// The memory reserved for it, if it did not arrive together with its headers.
+    pub(crate) memory: Option<ReservedMemory<'a>>,
+}
 
 /// Reads the body of a request, and checks its size. If it did not arrive together with its headers,
 /// this takes a slot from `places` and memory from `room`, and sets `waited`.
@@ -52,7 +57,7 @@ pub(crate) async fn read<'a, B: Body<Data = Bytes> + Unpin>(
     let mut reading = pin!(collect(body, max, declared));
     // Most bodies arrive together with their headers, and need neither a timer nor memory for one.
     if let Some(read) = reading.as_mut().now_or_never() {
-        return read.map(|body| (body, None));
+        return read.map(|bytes| HeldBody { bytes, memory: None });
     }
     let _place = places.take()?;
     // A body that is too long is discarded and needs no memory. A body without a declared length can reach the
@@ -64,7 +69,7 @@ pub(crate) async fn read<'a, B: Body<Data = Bytes> + Unpin>(
     let read = Box::pin(tokio::time::timeout(timeout, reading)).await;
     *waited = since.elapsed();
     match read {
-        Ok(read) => read.map(|body| (body, Some(room))),
+        Ok(read) => read.map(|bytes| HeldBody { bytes, memory: Some(room) }),
         Err(_) if too_long => Err(too_large(max)),
         Err(_) => {
             let ms = timeout.as_millis();
@@ -87,9 +92,9 @@ pub(crate) fn linger<B: Body<Data = Bytes> + Send + Unpin + 'static>(
     timeout: Duration,
 ) {
     let comes = match refused {
-        // As much as useful has already been read.
+        // Reading more of the body would not help.
         Some(Code::TooLarge | Code::RequestTimeout) => false,
-        // The client may have been told to send the body.
+        // The client may have received `100 Continue`.
         Some(Code::Overloaded) => true,
         _ => !expects_continue(headers),
     };
@@ -98,7 +103,7 @@ pub(crate) fn linger<B: Body<Data = Bytes> + Send + Unpin + 'static>(
     }
 }
 
-/// A body that is shared with a reader who may not read all of it.
+/// A request body that is shared with a handler, which may not read all of it.
 pub(crate) struct SharedBody<B>(Arc<Mutex<B>>);
 
 impl<B> SharedBody<B> {
@@ -245,7 +250,7 @@ async fn discard<B: Body<Data = Bytes> + Unpin>(mut body: B) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::http::ClientOptions;
+    use crate::ClientOptions;
     use axum::body::Body;
     use axum::extract::Request;
     use axum::http::HeaderValue;
@@ -259,11 +264,11 @@ mod tests {
             (RequestSlots::new(&places, 1), BodyMemory::new(&room, options.max_body_bytes));
         let (head, body) = request.into_parts();
         let read = read(&head.headers, body, &live, places, room, &mut waited).await;
-        read.map(|(body, _)| body)
+        read.map(|HeldBody { bytes: body, memory: _ }| body)
     }
 
     #[test]
-    fn json_media_types_and_none_at_all_are_accepted() {
+    fn json_or_missing_content_type_is_accepted() {
         let check = |given: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(given));
@@ -283,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_in_pieces_is_put_together_and_its_length_is_counted() {
+    async fn chunked_body_is_reassembled_and_size_limited() {
         let options = ClientOptions { max_body_bytes: 5, ..ClientOptions::default() };
         let read = |chunks| read_all(Request::new(chunked(chunks)), &options);
         assert_eq!(read(vec![]).await, Ok(Bytes::new()));
@@ -295,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_in_pieces_takes_no_more_memory_than_is_counted_for_it() {
+    fn chunked_body_buffer_stays_within_reserved_memory() {
         for limit in [10, SMALL_BYTES, 2 << 20, (5 << 20) + 1, 17 << 20] {
             for piece in [1 << 10, 10_000, 64 << 10, 1 << 20] {
                 let mut whole = BytesMut::new();
@@ -317,7 +322,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_breaks_off_is_refused() {
+    async fn truncated_body_is_rejected() {
         let chunks = vec![Ok(&b"ab"[..]), Err(std::io::Error::other("reset"))];
         let request = Request::new(Body::from_stream(stream::iter(chunks)));
         let refusal = read_all(request, &ClientOptions::default()).await.unwrap_err();
@@ -325,7 +330,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_does_not_come_is_given_up() {
+    async fn stalled_body_times_out() {
         let never = Body::from_stream(stream::pending::<Result<Bytes, std::io::Error>>());
         let refusal = read_all(Request::new(never), &ClientOptions::default()).await.unwrap_err();
         assert_eq!(refusal.code, Code::RequestTimeout);
@@ -333,7 +338,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_asks_first_is_refused_before_it_sends() {
+    async fn oversized_expect_continue_is_rejected_before_body_is_sent() {
         let never = Body::from_stream(stream::pending::<Result<Bytes, std::io::Error>>());
         let mut request = Request::new(never);
         request.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from_static("9999999"));

@@ -7,11 +7,10 @@
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, header};
-
-use crate::adapters::clients::access::{AccessControl, AuthorizedClient};
-use crate::adapters::clients::errors::{ApiError, Code};
-use crate::domain::Role;
-use crate::ports::Authenticator;
+use lally_clients::access::{AccessControl, AuthorizedClient};
+use lally_clients::errors::{ApiError, Code};
+use lally_domain::Role;
+use lally_ports::Authenticator;
 
 use super::origins::Origins;
 
@@ -38,18 +37,18 @@ pub(crate) enum RequiredAccess {
 }
 
 impl Guard {
-    /// Allows everything to everybody.
+    /// A guard that requires no token.
     pub fn open() -> Self {
         Self::default()
     }
 
-    /// Requires a token. `metrics_need_token` says whether that includes the metrics.
+    /// A guard that requires a token. `metrics_need_token` says whether that includes the metrics.
     pub fn of(authenticator: Arc<dyn Authenticator>, metrics_need_token: bool) -> Self {
         let access = AccessControl::of(authenticator);
         Self { access, metrics_need_token, origins: Origins::default() }
     }
 
-    /// Allows these web pages.
+    /// Allows requests from web pages of these origins.
     #[must_use]
     pub fn with_origins(self, origins: Origins) -> Self {
         Self { origins, ..self }
@@ -61,7 +60,7 @@ impl Guard {
     }
 
     /// Checks whether a request may make a call that requires this access. `None` is an unknown call: if there are
-    /// tokens, only clients with one are told that it does not exist.
+    /// tokens, only clients with one learn that it does not exist.
     pub(crate) fn authorize(
         &self,
         required: Option<RequiredAccess>,
@@ -112,8 +111,8 @@ fn token(headers: &HeaderMap) -> Result<&[u8], ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::Access;
-    use crate::ports::MockAuthenticator;
+    use lally_domain::Access;
+    use lally_ports::MockAuthenticator;
 
     const ROLES: [RequiredAccess; 3] = [
         RequiredAccess::Role(Role::Read),
@@ -140,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn every_call_is_for_its_role_and_those_that_may_more() {
+    fn call_requires_its_role_or_higher() {
         for (required, needed) in ROLES.into_iter().zip(Role::ALL) {
             let (guard, required) = (guard(true), Some(required));
             assert_eq!(code(&Guard::open(), required, &HeaderMap::new()), None);
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_has_a_token_is_told_that_a_call_does_not_exist() {
+    fn unknown_path_returns_404_only_with_valid_token() {
         assert_eq!(code(&guard(true), None, &HeaderMap::new()), Some(Code::Unauthorized));
         assert_eq!(code(&guard(true), None, &with(&["Bearer no"])), Some(Code::Unauthorized));
         for role in Role::ALL {
@@ -181,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_taken_from_one_header_of_its_scheme_and_from_nothing_else() {
+    fn token_is_read_only_from_single_bearer_header() {
         for (headers, expected) in [
             (&["Bearer abc"][..], Some("abc")),
             (&["bearer abc"], Some("abc")),
@@ -200,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_page_of_another_site_sends_needs_a_token() {
+    fn cross_origin_request_requires_token() {
         let mut headers = with(&["Bearer admin"]);
         headers.insert(header::ORIGIN, "http://evil.test".parse().unwrap());
         for required in ROLES.map(Some) {

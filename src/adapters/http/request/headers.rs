@@ -1,4 +1,4 @@
-//! Finds headers by comparing names one by one, since clients send few. The map would hash the name each time. That
+//! Finds headers by comparing names one by one, since clients send few. `HeaderMap::get` would hash the name each time. That
 //! takes longer than ten comparisons, and a request needs about six headers.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -17,7 +17,7 @@ mod tests {
     use axum::http::header;
 
     #[test]
-    fn the_first_line_of_a_name_is_found_as_the_map_finds_it() {
+    fn find_header_matches_header_map_lookup() {
         let mut headers = HeaderMap::new();
         let custom = HeaderName::from_static("x-custom");
         for (name, value) in

@@ -1,14 +1,13 @@
 //! `RequestIdentity`: the id of a request, and the trace that it belongs to.
 //!
-//! If a client sends an id, the response has it too. Otherwise the node generates one, but not for calls on data that
-//! are fast and succeed. Nearly all requests are like that, nobody looks for them, and a header costs more than a
-//! tenth of a read.
+//! If a client sends an id, the response has it too. Otherwise the node generates one, except for data requests
+//! that are fast and succeed. Nearly all requests are like that, they are never looked up, and a header costs
+//! more than a tenth of a read.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-
-use crate::domain::TraceContext;
+use lally_domain::TraceContext;
 
 use super::headers::find_header;
 
@@ -18,7 +17,7 @@ pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id"
 /// The header of the W3C recommendation "Trace Context".
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
-/// Longer ids are ignored.
+/// The maximum length of a request id. Longer ones are ignored.
 const MAX_ID_BYTES: usize = 128;
 
 /// Generates ids. They start at a random number, so they almost certainly differ between nodes.
@@ -97,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_visible_and_not_long() {
+    fn request_id_must_be_short_visible_ascii() {
         let long = "i".repeat(MAX_ID_BYTES);
         for (text, is) in [
             ("a", true),
@@ -115,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_that_are_made_up_differ() {
+    fn generated_ids_are_unique() {
         let ids = Ids::default();
         let made: std::collections::BTreeSet<_> =
             (0..100).map(|_| ids.make().unwrap().to_str().unwrap().to_owned()).collect();

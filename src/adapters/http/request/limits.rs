@@ -4,21 +4,22 @@
 //! `lally export`, `lally import` and the console send it.
 
 use axum::http::{HeaderMap, HeaderName};
-
-use crate::adapters::clients::errors::ApiError;
-use crate::domain::{Key, MAX_VALUE_BYTES};
+use lally_clients::errors::ApiError;
+use lally_domain::{Key, MAX_VALUE_BYTES};
 
 use super::headers::find_header;
 
-/// The header, and its only value.
-pub(crate) const REDIS_LIMITS: (HeaderName, &str) =
-    (HeaderName::from_static("lally-limits"), "redis");
+/// The header that selects other size limits.
+pub const LIMITS_HEADER: HeaderName = HeaderName::from_static("lally-limits");
 
-/// The longest key and member without the header, in bytes.
+/// The only value of [`LIMITS_HEADER`]. It selects the size limits of Redis.
+pub const REDIS_LIMITS: &str = "redis";
+
+/// The longest key and member without the `Lally-Limits` header, in bytes.
 pub(crate) const MAX_KEY_BYTES: usize = 1_024;
 pub(crate) const MAX_MEMBER_BYTES: usize = 65_536;
 
-/// With the header, a body has room for the longest member and the longest value, both in base64.
+/// The maximum body size with the `Lally-Limits` header. It fits the longest member and value, both in base64.
 pub(crate) const MAX_LARGE_BODY_BYTES: usize = 3 * MAX_VALUE_BYTES;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,15 +30,14 @@ pub(crate) enum SizeLimits {
 
 impl SizeLimits {
     pub(crate) fn of(headers: &HeaderMap) -> Self {
-        let (name, value) = REDIS_LIMITS;
-        if find_header(headers, &name).is_some_and(|given| given == value) {
+        if find_header(headers, &LIMITS_HEADER).is_some_and(|given| given == REDIS_LIMITS) {
             Self::Redis
         } else {
             Self::Http
         }
     }
 
-    /// Fails if a key or its member is not allowed.
+    /// Checks that a key and its member are within these size limits.
     pub(crate) fn check(self, key: &Key) -> Result<(), ApiError> {
         let (bytes, member_bytes) = (key.as_bytes().len(), key.member().map_or(0, <[u8]>::len));
         let wrong = match bytes {
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_the_header_keys_have_1_to_1024_bytes() {
+    fn http_limits_allow_keys_of_1_to_1024_bytes() {
         let key = |bytes| Key::new(vec![b'k'; bytes]).unwrap();
         let member = |bytes| key(1).with_member(vec![b'm'; bytes]).unwrap();
         for (key, says) in [(key(0), "empty"), (key(1_025), "1025"), (member(65_537), "65537")] {

@@ -1,8 +1,8 @@
-//! What happens to a request before it is carried out: access control, limits, and reading the body.
+//! What happens to a request before it is executed: access control, limits, and reading the body.
 
 pub(crate) mod body;
 pub(crate) mod guard;
 pub(crate) mod headers;
 pub(crate) mod identity;
-pub(crate) mod limits;
+pub mod limits;
 pub(crate) mod origins;

@@ -19,10 +19,9 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
 use axum::response::Response;
+use lally_clients::errors::{ApiError, Code};
 use tower::{Layer, ServiceExt};
 use tower_http::cors::{AllowOrigin, CorsLayer};
-
-use crate::adapters::clients::errors::{ApiError, Code};
 
 use super::headers::find_header;
 
@@ -83,7 +82,7 @@ impl Origins {
     }
 }
 
-/// Answers a request, and lets its page read the response. Check [`Origins::is_allowed_page`] first. Other requests
+/// Responds to a request, and lets its page read the response. Check [`Origins::is_allowed_page`] first. Other requests
 /// skip this layer, because it would add headers to every response.
 pub(crate) async fn call_with_cors(
     router: Router,
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_nodes_own_pages_and_those_of_allowed_origins_may_call_it() {
+    fn only_same_origin_and_allowed_origins_are_accepted() {
         for (origin, host, taken) in [
             ("http://localhost:3000", "localhost:3000", true),
             ("http://LOCALHOST:3000", "localhost:3000", true),
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn on_the_loopback_a_public_name_is_refused_unless_it_is_that_of_an_allowed_origin() {
+    fn loopback_rejects_public_host_name_unless_allowed() {
         for (host, taken) in [
             ("localhost:3000", true),
             ("localhost.", true),
@@ -194,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_origin_what_the_browser_says_of_the_site_counts() {
+    fn sec_fetch_site_decides_when_origin_is_missing() {
         for (site, taken) in
             [("cross-site", false), ("same-site", true), ("same-origin", true), ("none", true)]
         {
@@ -204,15 +203,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_are_for_pages_of_allowed_origins_only() {
+    async fn cors_headers_are_sent_only_to_allowed_origins() {
         let may_read = |origin| origins(false).is_allowed_page(&from(origin, "localhost:3000"));
         assert!(!may_read("http://evil.test") && !may_read("http://localhost:3000"));
         assert!(may_read("https://app.example.com"));
         let mut request = Request::default();
         *request.headers_mut() = from("https://app.example.com", "localhost:3000");
         let response = call_with_cors(Router::new(), request).await.unwrap();
-        let answer = response.headers();
-        assert_eq!(answer[header::ACCESS_CONTROL_ALLOW_ORIGIN], "https://app.example.com");
-        assert_eq!(answer[header::VARY], "origin");
+        let headers = response.headers();
+        assert_eq!(headers[header::ACCESS_CONTROL_ALLOW_ORIGIN], "https://app.example.com");
+        assert_eq!(headers[header::VARY], "origin");
     }
 }

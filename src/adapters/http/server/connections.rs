@@ -9,6 +9,8 @@ use std::task::{Context, Poll};
 use arc_swap::ArcSwap;
 use axum_server::accept::Accept;
 use futures_util::future::{BoxFuture, Either, FutureExt};
+use lally_clients::outgoing::{Outgoing, Socket};
+use lally_clients::stats::metrics::Metrics;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -19,10 +21,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::adapters::clients::metrics::Metrics;
-use crate::adapters::http::LiveOptions;
-
-use crate::adapters::clients::outgoing::{Outgoing, Socket};
+use crate::LiveOptions;
 
 /// Accepts connections up to a limit. Further ones are closed at once, so that a flood of them has little effect on
 /// those that are open.
@@ -36,7 +35,8 @@ pub(crate) struct ConnectionLimiter {
 }
 
 impl ConnectionLimiter {
-    /// `tls` is for new connections. A TLS handshake has the same timeout as the headers of the first request.
+    /// Creates a limiter. `tls` applies to new connections. A TLS handshake has the same timeout as the headers of the
+    /// first request.
     pub(crate) const fn new(
         options: LiveOptions,
         tls: Option<Arc<ArcSwap<ServerConfig>>>,
@@ -87,7 +87,7 @@ pub(crate) struct ClientConnection {
     _counted: TaskTrackerToken,
 }
 
-/// Plain or with TLS. The latter is boxed, because it contains its buffers.
+/// A plain or a TLS stream. The TLS stream is boxed, because it contains its buffers.
 type Stream = either::Either<Socket, Box<TlsStream<Socket>>>;
 
 impl AsyncRead for ClientConnection {

@@ -12,19 +12,20 @@ use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use axum_server::Handle;
 use futures_util::future;
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioTimer;
+use lally_clients::outgoing::Outgoing;
+use lally_ports::ClientApi;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio_rustls::rustls::ServerConfig;
 use tower::{Service, service_fn};
 
-use crate::adapters::http::api::service;
-use crate::adapters::http::request::guard::Guard;
-use crate::adapters::http::{LiveOptions, Shutdown};
-use crate::ports::ClientApi;
+use crate::api::service;
+use crate::request::guard::Guard;
+use crate::{LiveOptions, Shutdown};
 
 use super::connections::ConnectionLimiter;
-use crate::adapters::clients::outgoing::Outgoing;
 
 /// How much a connection reads at once, and the maximum size of its buffer. Reading a long body in small pieces is
 /// slow, because its data leaves the CPU caches between the turns of other connections.
@@ -43,22 +44,32 @@ pub struct HttpSecurity {
 }
 
 /// Serves the API on this listener until [`Shutdown::stop`]. Then new connections are refused, idle ones are closed,
-/// and running requests are finished, for at most [`ClientOptions::drain`](crate::adapters::http::ClientOptions::drain).
+/// and running requests are finished, for at most [`ClientOptions::drain`](crate::ClientOptions::drain).
 /// Returns when the last connection is closed. [`LiveOptions`] can be changed while it runs.
 ///
 /// Cancel safety: dropping the future closes the listener and every connection at once.
 ///
 /// # Errors
 /// If the listener does not work. Errors of a connection only end that connection.
-pub async fn serve(
+pub fn serve(
     listener: TcpListener,
     api: Arc<dyn ClientApi>,
-    options: impl Into<LiveOptions>,
+    options: LiveOptions,
+    security: HttpSecurity,
+    shutdown: Shutdown,
+) -> BoxFuture<'static, io::Result<()>> {
+    // Boxed, or the server would be compiled in the crate of the caller, without optimization.
+    Box::pin(run(listener, api, options, security, shutdown))
+}
+
+async fn run(
+    listener: TcpListener,
+    api: Arc<dyn ClientApi>,
+    live: LiveOptions,
     security: HttpSecurity,
     shutdown: Shutdown,
 ) -> io::Result<()> {
     let HttpSecurity { guard, tls } = security;
-    let live: LiveOptions = options.into();
     let options = *live.initial();
     let metrics = live.metrics(&shutdown);
     let measured = Arc::clone(&metrics);
@@ -172,17 +183,17 @@ impl Drop for CloseOnDrop {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapters::http::ClientOptions;
-    use crate::domain::Key;
-    use crate::ports::{Answer, MockClientApi, RequestOptions, Verdict, WaitTimes};
+    use crate::ClientOptions;
+    use lally_domain::Key;
+    use lally_ports::{Answer, MockClientApi, RequestOptions, Verdict, WaitTimes};
     use std::future::Future;
     use std::time::Duration;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
     use tokio_util::task::TaskTracker;
 
-    /// Longer than anything here takes. Only a bug can exceed it.
-    const PATIENCE: Duration = Duration::from_secs(20);
+    /// The timeout of each step in these tests. Only a bug can exceed it.
+    const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
     const GET: &[u8] =
         b"POST /get HTTP/1.1\r\nhost: x\r\ncontent-length: 11\r\n\r\n{\"key\":\"k\"}";
@@ -200,7 +211,7 @@ mod tests {
         let ended = TaskTracker::new().spawn(serve(
             listener,
             api,
-            options,
+            options.into(),
             HttpSecurity::default(),
             stop.clone(),
         ));
@@ -220,14 +231,14 @@ mod tests {
         }
     }
 
-    fn answering() -> Arc<dyn ClientApi> {
+    fn empty_api() -> Arc<dyn ClientApi> {
         let mut api = MockClientApi::new();
         api.expect_get().returning(|_, _| Ok(absent()));
         Arc::new(api)
     }
 
     async fn soon<T>(future: impl Future<Output = T>) -> T {
-        tokio::time::timeout(PATIENCE, future).await.expect("this does not come to an end")
+        tokio::time::timeout(STEP_TIMEOUT, future).await.expect("this does not come to an end")
     }
 
     /// Reads one response with a JSON body, up to its closing brace.
@@ -246,8 +257,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_serves_one_request_after_the_other() {
-        let server = start(answering(), ClientOptions::default());
+    async fn connection_is_reused_for_several_requests() {
+        let server = start(empty_api(), ClientOptions::default());
         let mut client = TcpStream::connect(server.addr).await.unwrap();
         for _ in 0..3 {
             client.write_all(GET).await.unwrap();
@@ -258,9 +269,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn idle_connections_do_not_hold_up_the_stop() {
+    async fn idle_connections_do_not_delay_shutdown() {
         let drain = Duration::from_secs(600);
-        let server = start(answering(), ClientOptions { drain, ..ClientOptions::default() });
+        let server = start(empty_api(), ClientOptions { drain, ..ClientOptions::default() });
         let mut used = TcpStream::connect(server.addr).await.unwrap();
         used.write_all(GET).await.unwrap();
         response(&mut used).await;
@@ -272,8 +283,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn before_the_stop_clients_are_served_and_told_to_reconnect() {
-        let server = start(answering(), ClientOptions::default());
+    async fn shutdown_delay_serves_requests_with_connection_close() {
+        let server = start(empty_api(), ClientOptions::default());
         let mut client = TcpStream::connect(server.addr).await.unwrap();
         client.write_all(GET).await.unwrap();
         assert!(!response(&mut client).await.contains("connection: close"));
@@ -295,19 +306,15 @@ mod tests {
         winding_down.abort();
     }
 
-    /// A port whose `get` reports each call, and answers only when told to.
+    /// A fake client API whose `get` signals each call, and then blocks until the test releases it.
     struct Held {
         called: tokio::sync::Notify,
         go_on: tokio::sync::Notify,
     }
 
     #[async_trait::async_trait]
-    impl ClientApi for Held {
-        async fn get(
-            &self,
-            _: Key,
-            _: RequestOptions,
-        ) -> Result<Answer, crate::ports::ClientError> {
+    impl lally_ports::DataApi for Held {
+        async fn get(&self, _: Key, _: RequestOptions) -> Result<Answer, lally_ports::ClientError> {
             self.called.notify_one();
             self.go_on.notified().await;
             Ok(absent())
@@ -316,9 +323,9 @@ mod tests {
         async fn add(
             &self,
             _: Key,
-            _: crate::domain::Value,
+            _: lally_domain::Value,
             _: RequestOptions,
-        ) -> Result<Answer, crate::ports::ClientError> {
+        ) -> Result<Answer, lally_ports::ClientError> {
             Ok(absent())
         }
 
@@ -326,22 +333,10 @@ mod tests {
             &self,
             _: Key,
             _: Option<Duration>,
-            _: crate::ports::ExpiryCondition,
+            _: lally_ports::ExpiryCondition,
             _: RequestOptions,
-        ) -> Result<Answer, crate::ports::ClientError> {
+        ) -> Result<Answer, lally_ports::ClientError> {
             Ok(absent())
-        }
-
-        async fn copies(
-            &self,
-            _: Key,
-            _: RequestOptions,
-        ) -> Result<Vec<crate::ports::KeyCopy>, crate::ports::ClientError> {
-            Ok(Vec::new())
-        }
-
-        fn settings(&self) -> Option<String> {
-            None
         }
 
         async fn increment(
@@ -349,129 +344,107 @@ mod tests {
             _: Key,
             _: i64,
             _: RequestOptions,
-        ) -> Result<Answer, crate::ports::ClientError> {
+        ) -> Result<Answer, lally_ports::ClientError> {
             Ok(absent())
         }
 
         async fn members(
             &self,
-            _: crate::ports::MemberListing,
+            _: lally_ports::MemberListing,
             _: RequestOptions,
-        ) -> Result<crate::ports::MemberPage, crate::ports::ClientError> {
-            Err(crate::ports::ClientError::ShuttingDown)
+        ) -> Result<lally_ports::MemberPage, lally_ports::ClientError> {
+            Err(lally_ports::ClientError::ShuttingDown)
         }
 
         async fn remove(
             &self,
             _: Key,
             _: RequestOptions,
-        ) -> Result<Answer, crate::ports::ClientError> {
+        ) -> Result<Answer, lally_ports::ClientError> {
             Ok(absent())
         }
 
         async fn list(
             &self,
-            _: crate::ports::Listing,
-        ) -> Result<crate::domain::KeyPage, crate::ports::ClientError> {
-            Ok(crate::domain::KeyPage::default())
+            _: lally_ports::Listing,
+        ) -> Result<lally_domain::KeyPage, lally_ports::ClientError> {
+            Ok(lally_domain::KeyPage::default())
+        }
+
+        async fn count(&self, _: Vec<u8>) -> Result<u64, lally_ports::ClientError> {
+            Err(lally_ports::ClientError::ShuttingDown)
+        }
+
+        async fn usage(
+            &self,
+            _: lally_domain::UsageScan,
+        ) -> Result<lally_domain::UsagePage, lally_ports::ClientError> {
+            Err(lally_ports::ClientError::ShuttingDown)
         }
 
         async fn run(
             &self,
-            _: Arc<dyn crate::ports::Program>,
+            _: Arc<dyn lally_ports::CommandBatch>,
             _: RequestOptions,
-        ) -> Result<crate::ports::ProgramAnswer, crate::ports::ClientError> {
-            Err(crate::ports::ClientError::ShuttingDown)
+        ) -> Result<lally_ports::BatchResponse, lally_ports::ClientError> {
+            Err(lally_ports::ClientError::ShuttingDown)
         }
 
         async fn import(
             &self,
             _: bytes::Bytes,
-            _: crate::domain::Access,
-        ) -> Result<Option<crate::ports::ProgramAnswer>, crate::ports::ClientError> {
+            _: lally_domain::Access,
+        ) -> Result<Option<lally_ports::BatchResponse>, lally_ports::ClientError> {
             Ok(None)
-        }
-
-        async fn usage(
-            &self,
-            _: crate::domain::UsageScan,
-        ) -> Result<crate::domain::UsagePage, crate::ports::ClientError> {
-            Err(crate::ports::ClientError::ShuttingDown)
-        }
-
-        async fn count(&self, _: Vec<u8>) -> Result<u64, crate::ports::ClientError> {
-            Err(crate::ports::ClientError::ShuttingDown)
-        }
-
-        async fn snapshot_for_backup(
-            &self,
-        ) -> Result<crate::ports::Snapshot, crate::ports::ClientError> {
-            Err(crate::ports::ClientError::ShuttingDown)
         }
 
         async fn snapshot(
             &self,
             _: Vec<u8>,
-        ) -> Result<crate::ports::Snapshot, crate::ports::ClientError> {
-            Err(crate::ports::ClientError::ShuttingDown)
+        ) -> Result<lally_ports::Snapshot, lally_ports::ClientError> {
+            Err(lally_ports::ClientError::ShuttingDown)
         }
 
-        fn home(&self) -> Option<crate::domain::Home> {
-            None
+        fn wait_for_change(&self, _: Vec<Key>) -> Box<dyn lally_ports::ChangeWaiter> {
+            unreachable!("not called")
         }
 
-        fn layout(&self) -> Arc<crate::domain::layout::Layout> {
-            Arc::default()
+        async fn watch(
+            &self,
+            _: lally_ports::Watch,
+        ) -> Result<Box<dyn lally_ports::ChangeStream>, lally_ports::ClientError> {
+            Err(lally_ports::ClientError::ShuttingDown)
         }
 
-        fn home_of(&self, _: crate::domain::layout::ShardId) -> Option<crate::domain::NodeId> {
-            None
-        }
-
-        fn layout_api(&self) -> Arc<dyn crate::ports::LayoutApi> {
-            unreachable!()
+        async fn copies(
+            &self,
+            _: Key,
+            _: RequestOptions,
+        ) -> Result<Vec<lally_ports::KeyCopy>, lally_ports::ClientError> {
+            Ok(Vec::new())
         }
 
         async fn wait_for_copies(
             &self,
             _: u32,
             _: RequestOptions,
-        ) -> Result<u32, crate::ports::ClientError> {
+        ) -> Result<u32, lally_ports::ClientError> {
             Ok(0)
         }
+    }
 
-        async fn set_setting(
-            &self,
-            _: crate::domain::InternalKey,
-            _: Option<String>,
-        ) -> Result<(), crate::ports::ClientError> {
-            Ok(())
+    #[async_trait::async_trait]
+    impl lally_ports::ClusterApi for Held {
+        fn primary(&self) -> Option<lally_domain::Primary> {
+            None
         }
 
-        async fn cross_slot(&self) -> Vec<crate::ports::CrossSlot> {
-            Vec::new()
+        fn layout(&self) -> Arc<lally_domain::layout::Layout> {
+            Arc::default()
         }
 
-        async fn ask_all(&self, _: bytes::Bytes) -> Vec<bytes::Bytes> {
-            Vec::new()
-        }
-
-        async fn failover(
-            &self,
-            _: Option<crate::domain::NodeId>,
-        ) -> Result<crate::domain::Home, crate::ports::FailoverError> {
-            Err(crate::ports::FailoverError::NoHeir)
-        }
-
-        fn wait_for_change(&self, _: Vec<Key>) -> Box<dyn crate::ports::ChangeWaiter> {
-            unreachable!("nobody asks")
-        }
-
-        async fn watch(
-            &self,
-            _: crate::ports::Watch,
-        ) -> Result<Box<dyn crate::ports::ChangeStream>, crate::ports::ClientError> {
-            Err(crate::ports::ClientError::ShuttingDown)
+        fn primary_of(&self, _: lally_domain::layout::ShardId) -> Option<lally_domain::NodeId> {
+            None
         }
 
         fn nodes(&self) -> Vec<String> {
@@ -482,37 +455,77 @@ mod tests {
             Ok(None)
         }
 
-        fn cluster(&self) -> crate::ports::ClusterStatus {
-            unreachable!("nobody asks")
+        fn cluster(&self) -> lally_ports::ClusterStatus {
+            unreachable!("not called")
         }
 
-        fn stats(&self) -> crate::ports::NodeStats {
-            crate::ports::NodeStats::default()
+        fn stats(&self) -> lally_ports::NodeStats {
+            lally_ports::NodeStats::default()
+        }
+
+        async fn ask_all(&self, _: bytes::Bytes) -> Vec<bytes::Bytes> {
+            Vec::new()
+        }
+
+        async fn cross_slot(&self) -> Vec<lally_ports::CrossSlot> {
+            Vec::new()
+        }
+    }
+
+    #[async_trait::async_trait]
+    impl lally_ports::AdminApi for Held {
+        fn layout_api(&self) -> Arc<dyn lally_ports::LayoutApi> {
+            unreachable!()
+        }
+
+        async fn set_setting(
+            &self,
+            _: lally_domain::InternalKey,
+            _: Option<String>,
+        ) -> Result<(), lally_ports::ClientError> {
+            Ok(())
         }
 
         async fn forget(
             &self,
-            _: crate::domain::NodeId,
-        ) -> Result<crate::domain::Forgotten, crate::ports::ForgetError> {
-            unreachable!("nobody asks")
+            _: lally_domain::NodeId,
+        ) -> Result<lally_domain::Forgotten, lally_ports::ForgetError> {
+            unreachable!("not called")
         }
 
-        async fn compact_log(&self) -> Result<crate::ports::Compacted, crate::ports::ClientError> {
-            unreachable!("nobody asks")
+        async fn failover(
+            &self,
+            _: Option<lally_domain::NodeId>,
+        ) -> Result<lally_domain::Primary, lally_ports::FailoverError> {
+            Err(lally_ports::FailoverError::NoSuccessor)
+        }
+
+        async fn compact_log(&self) -> Result<lally_ports::Compacted, lally_ports::ClientError> {
+            unreachable!("not called")
         }
 
         async fn backup(
             &self,
-        ) -> Result<Box<dyn crate::ports::BackupStream>, crate::ports::ClientError> {
-            unreachable!("nobody asks")
+        ) -> Result<Box<dyn lally_ports::BackupStream>, lally_ports::ClientError> {
+            unreachable!("not called")
         }
 
-        fn stop_risks(&self) -> Vec<crate::domain::StopRisk> {
-            unreachable!("nobody asks")
+        async fn snapshot_for_backup(
+            &self,
+        ) -> Result<lally_ports::Snapshot, lally_ports::ClientError> {
+            Err(lally_ports::ClientError::ShuttingDown)
         }
 
-        fn set_log_level(&self, _: crate::ports::LogLevel) -> Result<(), crate::ports::NoLogLevel> {
-            unreachable!("nobody asks")
+        fn settings(&self) -> Option<String> {
+            None
+        }
+
+        fn stop_risks(&self) -> Vec<lally_domain::StopRisk> {
+            unreachable!("not called")
+        }
+
+        fn set_log_level(&self, _: lally_ports::LogLevel) -> Result<(), lally_ports::NoLogLevel> {
+            unreachable!("not called")
         }
     }
 
@@ -521,7 +534,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_running_request_is_finished_before_the_stop() {
+    async fn in_flight_request_finishes_before_shutdown() {
         let api = held();
         let server = start(Arc::<Held>::clone(&api), ClientOptions::default());
         let mut client = TcpStream::connect(server.addr).await.unwrap();
@@ -535,7 +548,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_that_does_not_end_holds_up_the_stop_for_the_drain_time_only() {
+    async fn hung_request_delays_shutdown_only_for_drain_time() {
         let api = held();
         let drain = Duration::from_millis(50);
         let options = ClientOptions { drain, ..ClientOptions::default() };
@@ -549,10 +562,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_is_slow_with_its_head_is_cut_off() {
+    async fn slow_headers_close_connection() {
         let header_read_timeout = Duration::from_millis(50);
         let options = ClientOptions { header_read_timeout, ..ClientOptions::default() };
-        let server = start(answering(), options);
+        let server = start(empty_api(), options);
         let mut silent = TcpStream::connect(server.addr).await.unwrap();
         let mut slow = TcpStream::connect(server.addr).await.unwrap();
         slow.write_all(b"POST /get HTTP/1.1\r\nhost: x\r\n").await.unwrap();
@@ -560,10 +573,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_stays_idle_is_closed_in_the_end() {
+    async fn idle_connection_closes_after_keep_alive_timeout() {
         let keep_alive_timeout = Duration::from_millis(50);
         let options = ClientOptions { keep_alive_timeout, ..ClientOptions::default() };
-        let server = start(answering(), options);
+        let server = start(empty_api(), options);
         let mut client = TcpStream::connect(server.addr).await.unwrap();
         client.write_all(GET).await.unwrap();
         response(&mut client).await;
@@ -571,10 +584,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_is_slow_with_its_body_is_told_so() {
+    async fn slow_body_returns_408() {
         let body_read_timeout = Duration::from_millis(50);
         let options = ClientOptions { body_read_timeout, ..ClientOptions::default() };
-        let server = start(answering(), options);
+        let server = start(empty_api(), options);
         let mut client = TcpStream::connect(server.addr).await.unwrap();
         client.write_all(&GET[..GET.len() - 1]).await.unwrap();
         let text = response(&mut client).await;
@@ -584,9 +597,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_above_the_limit_is_closed_at_once() {
+    async fn connection_above_limit_is_closed_immediately() {
         let options = ClientOptions { max_connections: 1, ..ClientOptions::default() };
-        let server = start(answering(), options);
+        let server = start(empty_api(), options);
         let mut first = TcpStream::connect(server.addr).await.unwrap();
         first.write_all(GET).await.unwrap();
         response(&mut first).await;
@@ -607,9 +620,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_head_has_as_many_lines_and_bytes_as_are_allowed_and_no_more() {
+    async fn headers_above_count_or_size_limit_return_431() {
         let options = ClientOptions::default();
-        let server = start(answering(), options);
+        let server = start(empty_api(), options);
         for (lines, bytes, status) in [
             (options.max_headers, 1_000, 200),
             (options.max_headers + 1, 1_000, 431),
@@ -630,9 +643,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_takes_nothing_of_its_answer_is_cut_off() {
+    async fn client_that_stops_reading_is_disconnected() {
         let mut api = MockClientApi::new();
-        let value = crate::domain::Value::new("v".repeat(16 << 20));
+        let value = lally_domain::Value::new("v".repeat(16 << 20));
         api.expect_get()
             .returning(move |_, _| Ok(Answer { value: Some(value.clone()), ..absent() }));
         let write_timeout = Duration::from_millis(50);
@@ -667,9 +680,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bodies_that_are_waited_for_take_no_more_memory_than_is_allowed() {
+    async fn pending_bodies_are_limited_by_max_pending_bytes() {
         let options = ClientOptions { max_pending_bytes: 22, ..ClientOptions::default() };
-        let server = start(answering(), options);
+        let server = start(empty_api(), options);
         let mut waiting = Vec::new();
         for _ in 0..2 {
             let mut client = TcpStream::connect(server.addr).await.unwrap();
@@ -698,10 +711,10 @@ mod tests {
         assert!(response(&mut again).await.starts_with("HTTP/1.1 200"), "the room is given back");
     }
 
-    /// Also for calls without a body. The next request uses the same connection.
+    /// This also applies to routes that take no body. The next request uses the same connection.
     #[tokio::test]
-    async fn whoever_is_refused_while_it_sends_gets_the_answer() {
-        let server = start(answering(), ClientOptions::default());
+    async fn client_rejected_during_upload_still_gets_response() {
+        let server = start(empty_api(), ClientOptions::default());
         let kind = "content-type: text/plain\r\n";
         for (line, status) in [("POST /no", 404), ("PUT /get", 405), ("POST /get", 415)] {
             let mut client = TcpStream::connect(server.addr).await.unwrap();
@@ -718,8 +731,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_is_too_long_is_read_so_that_the_client_gets_the_answer() {
-        let server = start(answering(), ClientOptions::default());
+    async fn oversized_body_is_drained_so_client_gets_413() {
+        let server = start(empty_api(), ClientOptions::default());
         let mut client = TcpStream::connect(server.addr).await.unwrap();
         let length = 10 * 1_024 * 1_024;
         let head = format!("POST /get HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n");
@@ -732,13 +745,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dropped_server_leaves_nothing_behind() {
+    async fn dropping_server_closes_listener_and_connections() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let addr = listener.local_addr().unwrap();
         let stop = Shutdown::default();
         let options = ClientOptions::default();
         let mut serving =
-            Box::pin(serve(listener, answering(), options, HttpSecurity::default(), stop));
+            serve(listener, empty_api(), options.into(), HttpSecurity::default(), stop);
         let mut client = TcpStream::connect(addr).await.unwrap();
         client.write_all(GET).await.unwrap();
         tokio::select! {

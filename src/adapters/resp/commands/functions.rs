@@ -1,21 +1,22 @@
-//! `FUNCTION`, `FCALL` and `FCALL_RO`. [`library`](crate::adapters::resp::scripts::library) says how functions are stored.
+//! `FUNCTION`, `FCALL` and `FCALL_RO`. [`library`](crate::scripts::library) says how functions are stored.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use crate::adapters::resp::protocol::glob::Glob;
-use crate::adapters::resp::protocol::numbers::parse_integer;
-use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::adapters::resp::scripts::calls::Call;
-use crate::adapters::resp::scripts::library::{Catalog, Library};
-use crate::adapters::transfer::rdb::writer::libraries_payload;
-use crate::domain::InternalKey;
-use crate::domain::data::string;
+use lally_domain::InternalKey;
+use lally_domain::types::string;
+use lally_formats::rdb::writer::libraries_payload;
 
-use super::context::{Context, Done, is};
+use crate::execution::context::{CommandResult, Context, is};
+use crate::protocol::glob::Glob;
+use crate::protocol::numbers::parse_integer;
+use crate::protocol::reply::{CommandError, Reply};
+use crate::scripts::calls::ScriptCall;
+use crate::scripts::library::{Catalog, Library};
+use crate::table::subcommands::{push_help, wrong_options};
+
 use super::restore::open_payload;
 use super::scripting::key_count;
-use super::subcommands::{push_help, wrong_options};
 
 /// How long all libraries may be together, in bytes. They are never evicted.
 const MAX_BYTES: usize = 32 << 20;
@@ -24,97 +25,99 @@ const TOO_LARGE: CommandError =
     CommandError::new("OOM the libraries exceed 32 MiB; remove some with FUNCTION DELETE");
 
 /// `FCALL` and `FCALL_RO`.
-pub(crate) fn fcall(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let (catalog, name) = (catalog(c), String::from_utf8_lossy(a[1]).to_ascii_lowercase());
+pub(crate) fn fcall(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let (catalog, name) = (catalog(ctx), String::from_utf8_lossy(args[1]).to_ascii_lowercase());
     let found = catalog.by_function.get(&name).and_then(|it| Some((it, it.functions.get(&name)?)));
     let (library, function) = found.ok_or(CommandError::new("ERR Function not found"))?;
-    let count = parse_integer(a[2]).ok_or(CommandError::new("ERR Bad number of keys provided"))?;
-    let (keys, arguments) = a[3..].split_at(key_count(count, &a[3..])?);
+    let count =
+        parse_integer(args[2]).ok_or(CommandError::new("ERR Bad number of keys provided"))?;
+    let (keys, arguments) = args[3..].split_at(key_count(count, &args[3..])?);
     let is_read_only = function.flags.iter().any(|flag| flag == "no-writes");
-    if is(a[0], "fcall_ro") && !is_read_only {
+    if is(args[0], "fcall_ro") && !is_read_only {
         return Err(CommandError::new(
             "ERR Can not execute a script with write flag using *_ro command.",
         ));
     }
-    let call = Call { name: &function.name, is_function: true, keys, arguments, is_read_only };
-    let server = c.server;
-    server.scripts.run_function(c, &call, &catalog, library)
+    let call =
+        ScriptCall { name: &function.name, is_function: true, keys, arguments, is_read_only };
+    let server = ctx.server;
+    server.scripts.run_function(ctx, &call, &catalog, library)
 }
 
-pub(crate) fn function(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    c.data.begin();
-    let result = run_subcommand(c, a[1], &a[2..]);
-    c.data.end(result.is_ok() && c.reply.reserve(0));
+pub(crate) fn function(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    ctx.data.begin();
+    let result = run_subcommand(ctx, args[1], &args[2..]);
+    ctx.data.end(result.is_ok() && ctx.reply.reserve(0));
     result
 }
 
-fn run_subcommand(c: &mut Context<'_>, name: &[u8], a: &[&[u8]]) -> Done {
-    match (name.to_ascii_uppercase().as_slice(), a) {
-        (b"LOAD", [options @ .., code]) => load(c, options, code)?,
-        (b"LIST", options) => list(c, options)?,
-        (b"RESTORE", [dump]) => restore(c, dump, b"APPEND")?,
-        (b"RESTORE", [dump, policy]) => restore(c, dump, policy)?,
+fn run_subcommand(ctx: &mut Context<'_>, name: &[u8], args: &[&[u8]]) -> CommandResult {
+    match (name.to_ascii_uppercase().as_slice(), args) {
+        (b"LOAD", [options @ .., code]) => load(ctx, options, code)?,
+        (b"LIST", options) => list(ctx, options)?,
+        (b"RESTORE", [dump]) => restore(ctx, dump, b"APPEND")?,
+        (b"RESTORE", [dump, policy]) => restore(ctx, dump, policy)?,
         (b"DUMP", []) => {
-            let codes = catalog(c).codes();
-            c.reply.bulk(libraries_payload(&codes));
+            let codes = catalog(ctx).codes();
+            ctx.reply.bulk(libraries_payload(&codes));
         }
         (b"DELETE", [library]) => {
             let field = InternalKey::Functions.key().with_member(library)?;
-            c.data.get(&field).ok_or(CommandError::new("ERR Library not found"))?;
-            c.data.remove(&field);
-            c.reply.ok();
+            ctx.data.get(&field).ok_or(CommandError::new("ERR Library not found"))?;
+            ctx.data.remove(&field);
+            ctx.reply.ok();
         }
         (b"FLUSH", [mode]) if !is(mode, "SYNC") && !is(mode, "ASYNC") => {
             return Err(CommandError::new("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
         }
         (b"FLUSH", [] | [_]) => {
-            flush(c)?;
-            c.reply.ok();
+            flush(ctx)?;
+            ctx.reply.ok();
         }
-        (b"STATS", []) => stats(c),
+        (b"STATS", []) => stats(ctx),
         (b"KILL", []) => {
             return Err(CommandError::new("NOTBUSY No scripts in execution right now."));
         }
-        (b"HELP", []) => push_help(&mut c.reply, "function"),
+        (b"HELP", []) => push_help(&mut ctx.reply, "function"),
         _ => return Err(wrong_options("function", name)),
     }
     Ok(())
 }
 
-fn catalog(c: &mut Context<'_>) -> Arc<Catalog> {
-    c.server.scripts.catalog.read(c.data)
+fn catalog(ctx: &mut Context<'_>) -> Arc<Catalog> {
+    ctx.server.scripts.catalog.read(ctx.data)
 }
 
 /// Removes the libraries one by one. A tombstone of the key would also remove those of a cluster that this node joins later.
-fn flush(c: &mut Context<'_>) -> Done {
-    for name in catalog(c).libraries.keys() {
-        c.data.remove(&InternalKey::Functions.key().with_member(name)?);
+fn flush(ctx: &mut Context<'_>) -> CommandResult {
+    for name in catalog(ctx).libraries.keys() {
+        ctx.data.remove(&InternalKey::Functions.key().with_member(name)?);
     }
     Ok(())
 }
 
-fn load(c: &mut Context<'_>, options: &[&[u8]], code: &[u8]) -> Done {
+fn load(ctx: &mut Context<'_>, options: &[&[u8]], code: &[u8]) -> CommandResult {
     if let Some(unknown) = options.iter().find(|option| !is(option, "REPLACE")) {
         let unknown = String::from_utf8_lossy(unknown);
         return Err(format!("ERR Unknown option given: {unknown:.128}").into());
     }
     let name = Library::name_in(code)?;
-    if options.is_empty() && catalog(c).libraries.contains_key(&name) {
+    if options.is_empty() && catalog(ctx).libraries.contains_key(&name) {
         return Err(format!("ERR Library '{name}' already exists").into());
     }
-    c.reply.bulk(&name);
-    store(c, &[(name, code.to_vec())].into())
+    ctx.reply.bulk(&name);
+    store(ctx, &[(name, code.to_vec())].into())
 }
 
-fn restore(c: &mut Context<'_>, dump: &[u8], policy: &[u8]) -> Done {
+fn restore(ctx: &mut Context<'_>, dump: &[u8], policy: &[u8]) -> CommandResult {
     if is(policy, "FLUSH") {
-        flush(c)?;
+        flush(ctx)?;
     } else if !is(policy, "APPEND") && !is(policy, "REPLACE") {
         return Err(CommandError::new(
             "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
         ));
     }
-    let (mut payload, mut codes, old) = (open_payload(dump)?, BTreeMap::new(), catalog(c));
+    let (mut payload, mut codes, old) = (open_payload(dump)?, BTreeMap::new(), catalog(ctx));
     while let Some(code) = payload.library()? {
         let name = Library::name_in(&code)?;
         if is(policy, "APPEND") && old.libraries.contains_key(&name) {
@@ -122,17 +125,17 @@ fn restore(c: &mut Context<'_>, dump: &[u8], policy: &[u8]) -> Done {
         }
         codes.insert(name, code);
     }
-    c.reply.ok();
-    store(c, &codes)
+    ctx.reply.ok();
+    store(ctx, &codes)
 }
 
 /// Adds or replaces the libraries with these names.
-fn store(c: &mut Context<'_>, codes: &BTreeMap<String, Vec<u8>>) -> Done {
-    let (server, old) = (c.server, catalog(c));
+fn store(ctx: &mut Context<'_>, codes: &BTreeMap<String, Vec<u8>>) -> CommandResult {
+    let (server, old) = (ctx.server, catalog(ctx));
     let (mut added, mut bytes) = (HashSet::new(), 0);
     for (name, code) in codes {
-        c.data.check_room()?;
-        let library = server.scripts.register(c, name, code)?;
+        ctx.data.check_room()?;
+        let library = server.scripts.register(ctx, name, code)?;
         for (key, function) in &library.functions {
             let is_taken = old.by_function.get(key).is_some_and(|it| !codes.contains_key(&it.name));
             if is_taken || !added.insert(key.clone()) {
@@ -144,13 +147,13 @@ fn store(c: &mut Context<'_>, codes: &BTreeMap<String, Vec<u8>>) -> Done {
         if bytes > MAX_BYTES {
             return Err(TOO_LARGE);
         }
-        c.data
+        ctx.data
             .set(&InternalKey::Functions.key().with_member(name)?, string::value(&value, None))?;
     }
-    if catalog(c).bytes() > MAX_BYTES { Err(TOO_LARGE) } else { Ok(()) }
+    if catalog(ctx).bytes() > MAX_BYTES { Err(TOO_LARGE) } else { Ok(()) }
 }
 
-fn list(c: &mut Context<'_>, options: &[&[u8]]) -> Done {
+fn list(ctx: &mut Context<'_>, options: &[&[u8]]) -> CommandResult {
     let (mut with_code, mut pattern, mut options) = (false, None, options.iter());
     while let Some(option) = options.next() {
         if is(option, "WITHCODE") && !with_code {
@@ -163,14 +166,14 @@ fn list(c: &mut Context<'_>, options: &[&[u8]]) -> Done {
             return Err(format!("ERR Unknown argument {option:.128}").into());
         }
     }
-    let catalog = catalog(c);
+    let catalog = catalog(ctx);
     let mut libraries: Vec<_> = catalog.libraries.values().collect();
     if let Some(pattern) = pattern {
         libraries.retain(|library| pattern.matches(library.name.to_ascii_lowercase().as_bytes()));
     }
-    c.reply.array(libraries.len());
+    ctx.reply.array(libraries.len());
     for library in libraries {
-        push_library(&mut c.reply, library, with_code.then(|| catalog.code(library)));
+        push_library(&mut ctx.reply, library, with_code.then(|| catalog.code(library)));
     }
     Ok(())
 }
@@ -197,18 +200,18 @@ fn push_library(reply: &mut Reply, library: &Library, code: Option<Vec<u8>>) {
     }
 }
 
-fn stats(c: &mut Context<'_>) {
-    let catalog = catalog(c);
-    c.reply.map(2);
+fn stats(ctx: &mut Context<'_>) {
+    let catalog = catalog(ctx);
+    ctx.reply.map(2);
     // This command waits for scripts, so it never sees one.
-    c.reply.bulk("running_script");
-    c.reply.null();
-    c.reply.bulk("engines");
-    c.reply.map(1);
-    c.reply.bulk("LUA");
-    c.reply.map(2);
-    c.reply.bulk("libraries_count");
-    c.reply.count(catalog.libraries.len());
-    c.reply.bulk("functions_count");
-    c.reply.count(catalog.by_function.len());
+    ctx.reply.bulk("running_script");
+    ctx.reply.null();
+    ctx.reply.bulk("engines");
+    ctx.reply.map(1);
+    ctx.reply.bulk("LUA");
+    ctx.reply.map(2);
+    ctx.reply.bulk("libraries_count");
+    ctx.reply.count(catalog.libraries.len());
+    ctx.reply.bulk("functions_count");
+    ctx.reply.count(catalog.by_function.len());
 }

@@ -1,23 +1,23 @@
 //! Commands that go through all keys: `KEYS`, `SCAN`, `FLUSHDB` and others.
 
+use lally_domain::{Cursor, Key, KeyPage};
+use lally_ports::Listing;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
-use crate::adapters::resp::protocol::glob::Glob;
-use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::{Cursor, Key, KeyPage};
-use crate::ports::Listing;
+use crate::execution::context::{CommandResult, Context, is, positive};
+use crate::execution::databases;
+use crate::protocol::glob::Glob;
+use crate::protocol::reply::CommandError;
 
-use super::context::{Context, Done, is, positive};
-use super::databases;
-use super::strings::type_name;
+use super::strings::strings::type_name;
 
-/// The first keys of the present database with a prefix, in the order of a listing, from a place on.
-fn keys_from(c: &mut Context<'_>, prefix: &[u8], from: Cursor, limit: usize) -> Vec<Key> {
-    let prefix = [&databases::prefix(c.db), prefix].concat();
+/// Lists up to about `limit` keys with `prefix` in the selected database, starting at the cursor `from`.
+fn keys_from(ctx: &mut Context<'_>, prefix: &[u8], from: Cursor, limit: usize) -> Vec<Key> {
+    let prefix = [&databases::prefix(ctx.db), prefix].concat();
     let (mut listing, mut keys) = (Listing { prefix, from, limit }, Vec::new());
     loop {
-        let page = c.data.list(c.db, &listing);
+        let page = ctx.data.list(ctx.db, &listing);
         keys.extend(page.keys);
         match page.next.filter(|_| keys.len() < limit) {
             Some(next) => listing.from = next,
@@ -26,44 +26,44 @@ fn keys_from(c: &mut Context<'_>, prefix: &[u8], from: Cursor, limit: usize) -> 
     }
 }
 
-pub(crate) fn keys(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let (pattern, db) = (Glob::new(a[1])?, c.db);
-    let keys = keys_from(c, pattern.prefix(), Cursor::default(), usize::MAX);
+pub(crate) fn keys(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let (pattern, db) = (Glob::new(args[1])?, ctx.db);
+    let keys = keys_from(ctx, pattern.prefix(), Cursor::default(), usize::MAX);
     let names = keys.iter().filter_map(|key| databases::name(db, key));
-    c.reply.strings(&names.filter(|name| pattern.matches(name)).collect::<Vec<_>>());
+    ctx.reply.strings(&names.filter(|name| pattern.matches(name)).collect::<Vec<_>>());
     Ok(())
 }
 
-pub(crate) fn dbsize(c: &mut Context<'_>, _: &[&[u8]]) -> Done {
-    let count = c.data.count_keys(c.db);
-    c.reply.integer(count.cast_signed());
+pub(crate) fn dbsize(ctx: &mut Context<'_>, _: &[&[u8]]) -> CommandResult {
+    let count = ctx.data.count_keys(ctx.db);
+    ctx.reply.integer(count.cast_signed());
     Ok(())
 }
 
-pub(crate) fn randomkey(c: &mut Context<'_>, _: &[&[u8]]) -> Done {
-    // The order of a listing is that of hashes, so the first keys behind a random place are random keys.
-    let (db, mut random) = (c.db, rand::rng());
-    let place = c.data.random_place(db, random.random());
-    let mut keys = keys_from(c, b"", place, 2);
+pub(crate) fn randomkey(ctx: &mut Context<'_>, _: &[&[u8]]) -> CommandResult {
+    // Keys are listed in hash order, so the first keys after a random cursor are random keys.
+    let (db, mut random) = (ctx.db, rand::rng());
+    let place = ctx.data.random_place(db, random.random());
+    let mut keys = keys_from(ctx, b"", place, 2);
     if keys.is_empty() {
-        keys = keys_from(c, b"", Cursor::default(), 2);
+        keys = keys_from(ctx, b"", Cursor::default(), 2);
     }
-    c.reply.optional(keys.choose(&mut random).and_then(|key| databases::name(db, key)));
+    ctx.reply.optional(keys.choose(&mut random).and_then(|key| databases::name(db, key)));
     Ok(())
 }
 
-pub(crate) fn flush(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    match a.get(1..).unwrap_or_default() {
+pub(crate) fn flush(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    match args.get(1..).unwrap_or_default() {
         [] => {}
         [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => {}
         _ => return Err(CommandError::SYNTAX),
     }
-    c.data.flush(Some(c.db).filter(|_| !is(a[0], "flushall")));
-    c.reply.ok();
+    ctx.data.flush(Some(ctx.db).filter(|_| !is(args[0], "flushall")));
+    ctx.reply.ok();
     Ok(())
 }
 
-/// The options of a scan: a pattern, how many, and other words.
+/// The cursor and options of a scan: `MATCH`, `COUNT`, `TYPE` and `NOVALUES`.
 pub(crate) struct ScanOptions {
     pub(crate) cursor: u64,
     pattern: Option<Glob>,
@@ -105,30 +105,30 @@ impl ScanOptions {
         self.pattern.as_ref().is_none_or(|pattern| pattern.matches(text))
     }
 
-    /// For all scans but `HSCAN`.
-    pub(crate) fn refuse_novalues(&self) -> Done {
+    /// Fails if `NOVALUES` was given. Only `HSCAN` supports it.
+    pub(crate) fn refuse_novalues(&self) -> CommandResult {
         if self.without_values {
             return Err(CommandError::new("ERR NOVALUES option can only be used in HSCAN"));
         }
         Ok(())
     }
 
-    /// What everything begins with that matches.
+    /// The literal prefix of the `MATCH` pattern. Every match starts with it.
     pub(crate) fn prefix(&self) -> &[u8] {
         self.pattern.as_ref().map(Glob::prefix).unwrap_or_default()
     }
 }
 
-pub(crate) fn scan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let options = ScanOptions::parse(a[1], &a[2..])?;
+pub(crate) fn scan(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let options = ScanOptions::parse(args[1], &args[2..])?;
     options.refuse_novalues()?;
-    let db = c.db;
+    let db = ctx.db;
     let prefix = options.prefix();
     let prefix = [&databases::prefix(db), prefix].concat();
     let list = |from, limit| {
-        let mut page = c.data.list(db, &Listing { prefix: prefix.clone(), from, limit });
+        let mut page = ctx.data.list(db, &Listing { prefix: prefix.clone(), from, limit });
         page.keys.retain(|key| {
-            let has_type = |wanted: &String| type_name(c.data.key_type(key)) == wanted;
+            let has_type = |wanted: &String| type_name(ctx.data.key_type(key)) == wanted;
             databases::name(db, key).is_some_and(|name| options.matches(name))
                 && options.key_type.as_ref().is_none_or(has_type)
         });
@@ -137,8 +137,8 @@ pub(crate) fn scan(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     let from = options.cursor.to_string().parse::<Cursor>();
     let page = from.map(|from| KeyPage::fill(from, options.count, list)).unwrap_or_default();
     let found: Vec<_> = page.keys.iter().filter_map(|key| databases::name(db, key)).collect();
-    c.reply.array(2);
-    c.reply.bulk(page.next.map_or("0".to_owned(), |next| next.to_string()));
-    c.reply.strings(&found);
+    ctx.reply.array(2);
+    ctx.reply.bulk(page.next.map_or("0".to_owned(), |next| next.to_string()));
+    ctx.reply.strings(&found);
     Ok(())
 }

@@ -2,34 +2,35 @@
 
 use std::io::{self, Write};
 
-use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::adapters::transfer::rdb::input::ReadError;
-use crate::adapters::transfer::rdb::reader::Payload;
-use crate::adapters::transfer::rdb::writer::write_payload;
-use crate::adapters::transfer::step::{NEAR_NS, POSTPONED_NS, Step};
-use crate::domain::data::stream;
-use crate::domain::{Key, KeyType, Timestamp, Value, ValueKind};
-use crate::ports::Transaction;
+use lally_domain::types::stream;
+use lally_domain::{Key, KeyType, Timestamp, Value, ValueKind};
+use lally_formats::rdb::input::ReadError;
+use lally_formats::rdb::reader::Payload;
+use lally_formats::rdb::writer::write_payload;
+use lally_formats::step::{NEAR_NS, POSTPONED_NS, Step};
+use lally_ports::Transaction;
 
-use super::context::{Context, Done, integer, is};
-use super::events::Class;
-use super::strings::invalid_expiry;
+use crate::execution::context::{CommandResult, Context, integer, is};
+use crate::execution::events::Class;
+use crate::protocol::reply::{CommandError, Reply};
 
-/// The most that one payload may unpack to. Other writes wait for it.
+use super::strings::strings::invalid_expiry;
+
+/// The limit on the decompressed size of a payload. Restoring it blocks other writes.
 const MAX_EXPANDED_BYTES: u64 = 512 << 20;
 const MAX_STEPS: usize = 4 << 20;
 
-pub(super) const INVALID_STEP: CommandError =
+pub(crate) const INVALID_STEP: CommandError =
     CommandError::new("ERR no key has this member and value");
 
-pub(super) struct KeyWriter {
-    pub(super) key: Key,
+pub(crate) struct KeyWriter {
+    pub(crate) key: Key,
     /// The type of the key, once this has written a member.
     key_type: Option<KeyType>,
     is_cleared: bool,
 }
 
-/// A string that grows only while the reply has room for it.
+/// A write buffer that fails once it no longer fits in the reply.
 struct Bounded<'a>(&'a mut Reply, Vec<u8>);
 
 impl Write for Bounded<'_> {
@@ -52,25 +53,25 @@ impl From<ReadError> for CommandError {
     }
 }
 
-pub(super) fn open_payload(bytes: &[u8]) -> Result<Payload<'_>, CommandError> {
+pub(crate) fn open_payload(bytes: &[u8]) -> Result<Payload<'_>, CommandError> {
     Payload::open(bytes, MAX_EXPANDED_BYTES)
         .map_err(|error| format!("ERR DUMP payload version or checksum are wrong: {error}").into())
 }
 
-pub(crate) fn dump(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let now = c.data.now();
-    let record = c.data.record(&c.key(a[1])?).filter(|it| it.key_type(now).is_some());
-    c.note_read(record.as_ref());
-    let mut out = Bounded(&mut c.reply, Vec::new());
-    // After an error, the reply knows that it is refused.
+pub(crate) fn dump(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let now = ctx.data.now();
+    let record = ctx.data.record(&ctx.key(args[1])?).filter(|it| it.key_type(now).is_some());
+    ctx.note_read(record.as_ref());
+    let mut out = Bounded(&mut ctx.reply, Vec::new());
+    // If writing fails, the reply has already recorded that it is too large.
     let payload =
         record.and_then(|record| write_payload(&record, now, &mut out).ok()).map(|()| out.1);
-    c.reply.optional(payload);
+    ctx.reply.optional(payload);
     Ok(())
 }
 
-pub(crate) fn restore(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let (mut options, mut replaces, mut base) = (a[4..].iter(), false, c.now_ms());
+pub(crate) fn restore(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let (mut options, mut replaces, mut base) = (args[4..].iter(), false, ctx.now_ms());
     while let Some(option) = options.next() {
         let mut number = || integer(options.next().ok_or(CommandError::SYNTAX)?);
         match option.to_ascii_uppercase().as_slice() {
@@ -86,24 +87,24 @@ pub(crate) fn restore(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             _ => return Err(CommandError::SYNTAX),
         }
     }
-    let key = c.key(a[1])?;
-    if !replaces && c.data.key_type(&key).is_some() {
+    let key = ctx.key(args[1])?;
+    if !replaces && ctx.data.key_type(&key).is_some() {
         return Err(CommandError::new("BUSYKEY Target key name already exists."));
     }
-    let expires = match integer(a[2])? {
+    let expires = match integer(args[2])? {
         ..0 => return Err(CommandError::new("ERR Invalid TTL value, must be >= 0")),
         0 => None,
         ms => Some(Timestamp::from_millis(
             ms.checked_add(base).ok_or_else(|| invalid_expiry("restore"))?,
         )),
     };
-    let has_expired = expires.is_some_and(|until| until <= c.data.now());
+    let has_expired = expires.is_some_and(|until| until <= ctx.data.now());
     let (mut writer, mut steps) = (KeyWriter::new(key.clone()), 0..MAX_STEPS);
-    let refusal = open_payload(a[3])?.read_value(expires, &mut |step| {
+    let refusal = open_payload(args[3])?.read_value(expires, &mut |step| {
         steps.next().ok_or(CommandError::new(
             "ERR the key has too many members for one command; use lally import",
         ))?;
-        if has_expired { Ok(()) } else { writer.apply(c.data, &step) }
+        if has_expired { Ok(()) } else { writer.apply(ctx.data, &step) }
     })?;
     if let Some(reason) = refusal {
         return Err(format!("ERR the key cannot be restored: {reason}").into());
@@ -112,20 +113,20 @@ pub(crate) fn restore(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         return Err(ReadError::Invalid(1, "a collection without members".to_owned()).into());
     }
     if !has_expired {
-        c.notify(Class::Generic, "restore", &key);
-    } else if c.remove(&key) {
-        c.notify(Class::Generic, "del", &key);
+        ctx.notify(Class::Generic, "restore", &key);
+    } else if ctx.remove(&key) {
+        ctx.notify(Class::Generic, "del", &key);
     }
-    c.reply.ok();
+    ctx.reply.ok();
     Ok(())
 }
 
 impl KeyWriter {
-    pub(super) const fn new(key: Key) -> Self {
+    pub(crate) const fn new(key: Key) -> Self {
         Self { key, key_type: None, is_cleared: false }
     }
 
-    pub(super) fn apply(&mut self, data: &mut dyn Transaction, step: &Step<'_>) -> Done {
+    pub(crate) fn apply(&mut self, data: &mut dyn Transaction, step: &Step<'_>) -> CommandResult {
         match *step {
             Step::Clear | Step::Remove => {
                 if *step == Step::Remove
@@ -144,7 +145,7 @@ impl KeyWriter {
                     until.map(|until| after_writes(data, until)),
                 );
                 data.set(&self.key, value.ok_or(INVALID_STEP)?)?;
-                self.key_type = Some(KeyType::Value);
+                self.key_type = Some(KeyType::String);
             }
             Step::Member(name, kind, bytes) => {
                 self.add(data, name, Value::of_kind(kind, bytes).ok_or(INVALID_STEP)?)?;
@@ -156,7 +157,7 @@ impl KeyWriter {
                 let until = Some(after_writes(data, until));
                 match field.map(|name| self.key.with_member(name)).transpose()? {
                     None => data.expire(&self.key, until),
-                    Some(_) if key_type != KeyType::Map => return Err(CommandError::WRONG_TYPE),
+                    Some(_) if key_type != KeyType::Hash => return Err(CommandError::WRONG_TYPE),
                     Some(field) if data.get(&field).is_some() => data.expire(&field, until),
                     Some(_) => {}
                 }
@@ -167,7 +168,7 @@ impl KeyWriter {
         Ok(data.check_writes()?)
     }
 
-    fn add(&mut self, data: &mut dyn Transaction, name: &[u8], value: Value) -> Done {
+    fn add(&mut self, data: &mut dyn Transaction, name: &[u8], value: Value) -> CommandResult {
         let (mut member, wanted) = (self.key.with_member(name)?, KeyType::of_member(&value));
         let found =
             self.key_type.or_else(|| if self.is_cleared { None } else { data.key_type(&self.key) });
@@ -186,7 +187,7 @@ impl KeyWriter {
         Ok(data.set(&member, value)?)
     }
 
-    fn settle(&self, data: &mut dyn Transaction) -> Done {
+    fn settle(&self, data: &mut dyn Transaction) -> CommandResult {
         let (Some(record), now) = (data.record(&self.key), data.now()) else { return Ok(()) };
         let mut settle = |cell: &Key, until: Option<Timestamp>| {
             match until
@@ -203,7 +204,7 @@ impl KeyWriter {
             }
         };
         let fields =
-            record.has_field_lifetimes().then(|| record.collection(KeyType::Map, now)).flatten();
+            record.has_field_expiries().then(|| record.collection(KeyType::Hash, now)).flatten();
         for field in fields.unwrap_or_default().elements() {
             settle(&self.key.with_member(field.name())?, field.expires());
         }
@@ -212,7 +213,8 @@ impl KeyWriter {
     }
 }
 
-/// What is written after the end of a key belongs to its next life, and would stay. So the end comes just after the writes.
+/// Returns `until`, or a time just after the writes so far if that is later. A write after the expiry time would
+/// belong to the key's next incarnation, and would not expire.
 fn after_writes(data: &mut dyn Transaction, until: Timestamp) -> Timestamp {
     until.max(data.next_version().timestamp.plus_nanos(1_000))
 }

@@ -1,33 +1,34 @@
 //! `SORT` and `SORT_RO`.
 //!
-//! The keys that `BY` and `GET` read depend on the data. So tokens and hooks are asked about each of them here.
+//! The keys that `BY` and `GET` read depend on the data. So each is checked against the token and the hooks here.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
-use crate::adapters::resp::protocol::numbers::parse_float;
-use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::data::list::End;
-use crate::domain::data::sorted_set::{SortedSet, limited, select};
-use crate::domain::{Collection, KeyType, OpKind, Score};
+use lally_domain::types::list::End;
+use lally_domain::types::sorted_set::{SortedSet, limited, select};
+use lally_domain::{Collection, KeyType, OpKind, Score};
 
-use super::context::{Context, Done, integer, is};
-use super::databases;
-use super::events::Class;
-use super::lists::push_all;
-use super::permissions::KEY_NOT_COVERED;
+use crate::execution::context::{CommandResult, Context, integer, is};
+use crate::execution::databases;
+use crate::execution::events::Class;
+use crate::protocol::numbers::parse_float;
+use crate::protocol::reply::CommandError;
+use crate::table::permissions::KEY_NOT_COVERED;
+
+use super::collections::lists::push_all;
 
 /// How much `BY` and `GET` may look up, in bytes. Many elements or patterns can name the same long value.
 const MAX_LOOKUP_BYTES: usize = 256 << 20;
 
-/// A lookup counts so many bytes more than its pattern, its element and its value.
+/// The fixed cost of a lookup in bytes, in addition to its pattern, element and value.
 const LOOKUP_BYTES: usize = 32;
 
 struct Options<'a> {
-    /// `Right` for `DESC`.
+    /// The sort order. `Right` for `DESC`.
     first: End,
     is_alpha: bool,
-    /// Set by a `BY` without `*`.
+    /// Whether sorting is skipped, because a `BY` pattern has no `*`.
     keeps_order: bool,
     by: Option<&'a [u8]>,
     gets: Vec<&'a [u8]>,
@@ -35,14 +36,14 @@ struct Options<'a> {
     store: Option<&'a [u8]>,
 }
 
-/// Reads what patterns name.
+/// Resolves `BY` and `GET` patterns, and counts the bytes that they read.
 #[derive(Default)]
 struct Lookups {
     bytes: usize,
 }
 
 impl<'a> Options<'a> {
-    fn parse(a: &[&'a [u8]]) -> Result<Self, CommandError> {
+    fn parse(args: &[&'a [u8]]) -> Result<Self, CommandError> {
         let mut parsed = Self {
             first: End::Left,
             is_alpha: false,
@@ -52,7 +53,7 @@ impl<'a> Options<'a> {
             ranks: 0..usize::MAX,
             store: None,
         };
-        let mut words = a.iter().copied().skip(2);
+        let mut words = args.iter().copied().skip(2);
         while let Some(word) = words.next() {
             let mut next = || words.next().ok_or(CommandError::SYNTAX);
             match word.to_ascii_uppercase().as_slice() {
@@ -61,7 +62,7 @@ impl<'a> Options<'a> {
                 b"ALPHA" => parsed.is_alpha = true,
                 b"BY" => parsed.keeps_order |= !parsed.by.insert(next()?).contains(&b'*'),
                 b"GET" => parsed.gets.push(next()?),
-                b"STORE" if is(a[0], "sort") => parsed.store = Some(next()?),
+                b"STORE" if is(args[0], "sort") => parsed.store = Some(next()?),
                 b"LIMIT" => {
                     let (skip, count) = (next()?, next()?);
                     let skip = usize::try_from(integer(skip)?).unwrap_or(0);
@@ -74,10 +75,10 @@ impl<'a> Options<'a> {
         Ok(parsed)
     }
 
-    /// The wanted elements, in the wanted order.
+    /// Sorts the elements and applies `LIMIT`.
     fn sorted<'e>(
         &self,
-        c: &mut Context<'_>,
+        ctx: &mut Context<'_>,
         lookups: &mut Lookups,
         elements: &'e [Cow<'_, [u8]>],
     ) -> Result<Vec<&'e [u8]>, CommandError> {
@@ -88,7 +89,7 @@ impl<'a> Options<'a> {
         let mut weighted = Vec::with_capacity(elements.len());
         for element in elements {
             let text = match self.by {
-                Some(pattern) => lookups.get(c, pattern, element)?,
+                Some(pattern) => lookups.get(ctx, pattern, element)?,
                 None => Some(element.into()),
             };
             // Elements with the same number are in alphabetical order.
@@ -104,10 +105,11 @@ impl<'a> Options<'a> {
 }
 
 impl Lookups {
-    /// `#` is the element itself. Otherwise the element replaces the first `*` in the name of a key. `->` and a field may follow.
+    /// Resolves a pattern for one element. `#` is the element itself. Otherwise the element replaces the first `*`
+    /// to form a key name, which may be followed by `->` and a hash field.
     fn get<'e>(
         &mut self,
-        c: &mut Context<'_>,
+        ctx: &mut Context<'_>,
         pattern: &[u8],
         element: &'e [u8],
     ) -> Result<Option<Cow<'e, [u8]>>, CommandError> {
@@ -118,17 +120,17 @@ impl Lookups {
         let rest = &pattern[star + 1..];
         let arrow = memchr::memmem::find(rest, b"->").filter(|at| at + 2 < rest.len());
         let name = [&pattern[..star], element, &rest[..arrow.unwrap_or(rest.len())]].concat();
-        if !c.access.covers_name(&name) {
+        if !ctx.access.covers_name(&name) {
             return Err(KEY_NOT_COVERED);
         }
         // Invalid keys and those of other types count as missing.
-        let Ok(key) = databases::key(c.db, &name) else { return Ok(None) };
-        c.check_slot(&name, &key)?;
-        c.data.declare(OpKind::Get, &key)?;
+        let Ok(key) = databases::key(ctx.db, &name) else { return Ok(None) };
+        ctx.check_slot(&name, &key)?;
+        ctx.data.declare(OpKind::Get, &key)?;
         let value = match arrow {
-            None => c.read_string(&key, |_, value| value.map(<[u8]>::to_vec)).unwrap_or_default(),
+            None => ctx.read_string(&key, |_, value| value.map(<[u8]>::to_vec)).unwrap_or_default(),
             Some(at) => {
-                let fields = c.collection(&key, KeyType::Map).unwrap_or_default();
+                let fields = ctx.collection(&key, KeyType::Hash).unwrap_or_default();
                 fields.get(&rest[at + 2..]).map(|field| field.value().into_owned())
             }
         };
@@ -136,7 +138,7 @@ impl Lookups {
         Ok(value.map(Cow::Owned))
     }
 
-    fn count(&mut self, bytes: usize) -> Done {
+    fn count(&mut self, bytes: usize) -> CommandResult {
         self.bytes += bytes;
         if self.bytes > MAX_LOOKUP_BYTES {
             return Err(CommandError::new(
@@ -147,19 +149,19 @@ impl Lookups {
     }
 }
 
-/// The key behind `STORE`.
-pub(crate) fn destination<'a>(a: &[&'a [u8]]) -> Option<&'a [u8]> {
-    Options::parse(a).ok()?.store
+/// Returns the destination key of `STORE`.
+pub(crate) fn destination<'a>(args: &[&'a [u8]]) -> Option<&'a [u8]> {
+    Options::parse(args).ok()?.store
 }
 
-pub(crate) fn sort(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let (options, key) = (Options::parse(a)?, c.key(a[1])?);
-    let key_type = match c.data.key_type(&key) {
+pub(crate) fn sort(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let (options, key) = (Options::parse(args)?, ctx.key(args[1])?);
+    let key_type = match ctx.data.key_type(&key) {
         Some(found @ (KeyType::Set | KeyType::SortedSet)) => found,
         _ => KeyType::List,
     };
-    c.counts_reads = true;
-    let members = c.collection(&key, key_type)?;
+    ctx.counts_reads = true;
+    let members = ctx.collection(&key, key_type)?;
     let mut ranks = 0..members.len();
     if options.keeps_order {
         ranks = limited(ranks, options.first, options.ranks.start, options.ranks.len());
@@ -170,35 +172,35 @@ pub(crate) fn sort(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         _ => SortedSet::new(members.clone()).range(ranks).map(|it| it.0.to_vec().into()).collect(),
     };
     let (mut lookups, mut values) = (Lookups::default(), Vec::new());
-    for element in options.sorted(c, &mut lookups, &elements)? {
+    for element in options.sorted(ctx, &mut lookups, &elements)? {
         if options.gets.is_empty() {
             values.push(Some(element.into()));
         }
         for pattern in &options.gets {
-            values.push(lookups.get(c, pattern, element)?);
+            values.push(lookups.get(ctx, pattern, element)?);
         }
     }
     let Some(name) = options.store else {
-        c.reply.array(values.len());
+        ctx.reply.array(values.len());
         for value in values {
-            c.reply.optional(value);
+            ctx.reply.optional(value);
         }
         return Ok(());
     };
-    let (key, count) = (c.key(name)?, values.len());
-    let existed = c.remove(&key);
+    let (key, count) = (ctx.key(name)?, values.len());
+    let existed = ctx.remove(&key);
     let values = values.into_iter().map(Option::unwrap_or_default);
-    push_all(c, &key, &Collection::default(), End::Right, values)?;
+    push_all(ctx, &key, &Collection::default(), End::Right, values)?;
     if count > 0 {
-        c.notify(Class::List, "sortstore", &key);
+        ctx.notify(Class::List, "sortstore", &key);
     } else if existed {
-        c.notify(Class::Generic, "del", &key);
+        ctx.notify(Class::Generic, "del", &key);
     }
-    c.reply.count(count);
+    ctx.reply.count(count);
     Ok(())
 }
 
-/// An empty or missing text is 0.
+/// Parses a sort weight. An empty or missing value counts as 0.
 fn number(text: &[u8]) -> Result<Score, CommandError> {
     let number = if text.is_empty() { Some(0.0) } else { parse_float(text.trim_ascii_start()) };
     let score = number.and_then(Score::new);

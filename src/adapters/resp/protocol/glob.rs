@@ -1,9 +1,9 @@
-//! `Glob`: patterns for keys and channels: `*`, `?`, `[abc]`, `[^a-c]`, and `\` before a character that stands for itself.
+//! `Glob`: patterns for keys and channels: `*`, `?`, `[abc]`, `[^a-c]`, and `\` to escape a character.
 //!
-//! Compiling takes time in proportion to the pattern, and a match in proportion to the text. The stars divide a pattern into
-//! segments. The first one must be at the beginning of the text, and the last one at its end. For each other one, the leftmost
-//! place is as good as any, so nothing is tried twice. Segments with `?` or `[...]` are found with the shift-and algorithm
-//! (Baeza-Yates and Gonnet, "A new approach to text searching", 1992).
+//! Compiling is linear in the pattern, and matching is linear in the text. The stars split a pattern into
+//! segments. The first must match at the start of the text, and the last at its end. For every other segment the
+//! leftmost match is as good as any, so there is no backtracking. Segments with `?` or `[...]` are found with the
+//! shift-and algorithm (Baeza-Yates and Gonnet, "A new approach to text searching", 1992).
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ use memchr::memmem;
 /// The longest pattern, in bytes.
 const MAX_BYTES: usize = 256 * 1_024;
 
-/// How many characters the inner segments with `?` or `[...]` may have together. Each takes one bit.
+/// The limit on the total length of the inner segments that contain `?` or `[...]`. Each character takes one bit.
 const MAX_SEARCHED: usize = u128::BITS as usize;
 
 /// A compiled pattern.
@@ -20,22 +20,22 @@ const MAX_SEARCHED: usize = u128::BITS as usize;
 pub(crate) struct Glob {
     /// One byte for each character of the pattern, without the stars. For `?` and `[...]` it is 0.
     literal: Vec<u8>,
-    /// The characters that stand for several bytes, with their places in `literal`.
+    /// The wildcards `?` and `[...]`, each with its position in `literal`.
     classes: Vec<(usize, Class)>,
-    /// At least one. Only the first and the last one can be empty.
+    /// The parts between stars. There is at least one. Only the first and the last can be empty.
     segments: Vec<Segment>,
-    /// For each byte, the searched characters that match it. Empty if there are none.
+    /// The shift-and table: for each byte, the pattern characters that match it. Empty if no segment needs it.
     masks: Vec<u128>,
 }
 
-/// What is between two stars.
+/// The part of a pattern between two stars.
 #[derive(Debug)]
 struct Segment {
-    /// Its part of `literal`.
+    /// The segment's range in `literal`.
     places: Range<usize>,
-    /// Its part of `classes`.
+    /// The segment's range in `classes`.
     classes: Range<usize>,
-    /// The bit of its first character in `masks`, if it is searched with them.
+    /// The bit of the segment's first character in `masks`, if the segment is searched with shift-and.
     first_bit: usize,
 }
 
@@ -80,7 +80,7 @@ impl Glob {
         Ok(glob)
     }
 
-    /// Whether a text has this pattern.
+    /// Whether `text` matches this pattern.
     pub(crate) fn matches(&self, text: &[u8]) -> bool {
         let [first, inner @ .., last] = self.segments.as_slice() else {
             return self.segments.iter().all(|only| self.is_match(only, text));
@@ -95,14 +95,14 @@ impl Glob {
             && inner.iter().try_fold(middle, |rest, segment| self.skip(segment, rest)).is_some()
     }
 
-    /// What every text with this pattern begins with.
+    /// The literal prefix of the pattern. Every matching text starts with it.
     pub(crate) fn prefix(&self) -> &[u8] {
         let first_star = self.segments.first().map_or(0, |first| first.places.end);
         let first_class = self.classes.first().map_or(usize::MAX, |(place, _)| *place);
         self.literal.get(..first_star.min(first_class)).unwrap_or_default()
     }
 
-    /// The memory that it takes, in bytes.
+    /// The memory that the compiled pattern uses, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + self.literal.capacity()
@@ -154,7 +154,7 @@ impl Glob {
             && characters.zip(text).all(|(class, byte)| class.contains(*byte))
     }
 
-    /// What follows the first match of an inner segment in this text.
+    /// Finds the first match of an inner segment, and returns the text after it.
     fn skip<'a>(&self, segment: &Segment, text: &'a [u8]) -> Option<&'a [u8]> {
         let len = segment.places.len();
         if text.len() < len {
@@ -175,7 +175,7 @@ impl Glob {
 }
 
 impl Segment {
-    /// The bytes that each of its characters stands for.
+    /// For each character of the segment, the set of bytes that it matches.
     fn characters(&self, literal: &[u8], all: &[(usize, Class)]) -> impl Iterator<Item = Class> {
         let mut classes = all.get(self.classes.clone()).unwrap_or_default().iter().peekable();
         let bytes = literal.get(self.places.clone()).unwrap_or_default();
@@ -187,7 +187,7 @@ impl Segment {
 }
 
 impl Class {
-    /// Takes what follows a `[`. As in Redis, a class without a `]` ends with the pattern.
+    /// Parses and consumes a class after its `[`. As in Redis, a class without a `]` ends with the pattern.
     fn parse(pattern: &mut &[u8]) -> Self {
         let is_inverse = pattern.first() == Some(&b'^');
         *pattern = pattern.get(usize::from(is_inverse)..).unwrap_or_default();
@@ -207,7 +207,7 @@ impl Class {
         if is_inverse { Self(class.0.map(|bits| !bits)) } else { class }
     }
 
-    /// This class, and the bytes from `first` to `last`.
+    /// Returns this class with the bytes `first..=last` added.
     fn with(self, first: u8, last: u8) -> Self {
         let from = |bit: u32| u128::MAX.checked_shl(bit).unwrap_or(0);
         let (first, end) = (u32::from(first), u32::from(last) + 1);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_has_exactly_the_bytes_of_its_range() {
+    fn class_contains_exactly_its_byte_range() {
         for (first, last) in [(0, 255), (0, 0), (5, 127), (127, 128), (128, 128), (200, 255)] {
             let class = Class::default().with(first, last);
             assert!((0..=255).filter(|byte| class.contains(*byte)).eq(first..=last));
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn every_short_pattern_matches_what_trying_every_way_does() {
+    fn short_patterns_agree_with_brute_force_matcher() {
         fn tried(pattern: &[&str], text: &[&str]) -> bool {
             match (pattern, text) {
                 ([], _) => text.is_empty(),
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_that_cannot_be_matched_in_linear_time_is_refused() {
+    fn too_complex_or_too_long_pattern_is_rejected() {
         let inner = |count| format!("*{}*", "?".repeat(count));
         assert!(matches(&inner(128), &"a".repeat(128)) && !matches(&inner(128), &"a".repeat(127)));
         assert_eq!(Glob::new(inner(129).as_bytes()).unwrap_err(), InvalidGlob::TooComplex);

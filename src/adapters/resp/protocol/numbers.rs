@@ -1,14 +1,14 @@
 //! Numbers in text, as clients of Redis write and expect them.
 
-pub(crate) use crate::domain::parse_number as parse_integer;
+pub(crate) use lally_domain::parse_number as parse_integer;
 
-/// A number with or without a decimal point, or `inf`.
+/// Parses a float, including `inf`. Returns `None` for NaN and for invalid text.
 pub(crate) fn parse_float(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     text.parse().ok().filter(|number: &f64| !number.is_nan())
 }
 
-/// The number, if it is written as a whole one.
+/// Returns the float as an integer if it is a whole number below 4e18 in magnitude.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_precision_loss,
@@ -19,10 +19,10 @@ pub(crate) fn as_whole(number: f64) -> Option<i64> {
     Some(number as i64).filter(|whole| *whole as f64 == number && number.abs() < 4e18)
 }
 
-/// The text of a score.
+/// Formats a float as Redis formats a score.
 ///
-/// Whole numbers have no exponent. Other numbers have the shortest form that gives the same number again, with an exponent if
-/// that saves much. This is what the `fpconv` library of Redis does.
+/// Whole numbers have no exponent. Other numbers get the shortest form that round-trips, with an exponent if
+/// that is much shorter. This is what the `fpconv` library of Redis does.
 pub(crate) fn float_text(number: f64) -> String {
     if number.is_infinite() {
         return if number > 0.0 { "inf" } else { "-inf" }.into();
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_have_one_form() {
+    fn only_canonical_integers_parse() {
         for (text, number) in
             [("0", Some(0)), ("-1", Some(-1)), ("9223372036854775807", Some(i64::MAX))]
         {

@@ -1,8 +1,8 @@
 //! `Parser`: finds the commands in what a client sends.
 //!
-//! A command is an array of strings, or a line for people who use telnet. Nothing is copied: the result is where each argument
-//! is in the buffer. The parser remembers how far it has come, so a long argument that arrives in many pieces is not looked
-//! at again and again. No memory is allocated for a declared length before the bytes arrive.
+//! A command is an array of strings, or an inline command as typed in telnet. Nothing is copied: the result is
+//! the range of each argument in the buffer. The parser keeps its position, so it does not rescan a long argument
+//! that arrives in pieces. No memory is allocated for a declared length before the bytes arrive.
 //!
 //! A command that exceeds a limit is still read to its end, but not kept. So the client can finish sending it, gets an error, and
 //! keeps its connection.
@@ -24,49 +24,49 @@ const MAX_BULK_BYTES: usize = 512 << 20;
 pub(crate) struct Limits {
     pub(crate) arguments: usize,
     pub(crate) argument_bytes: usize,
-    /// Whether the client has shown a token, if it needs one. If not, errors say so.
+    /// Whether the client is authenticated, or needs no token. If not, errors say "unauthenticated".
     pub(crate) is_known: bool,
 }
 
 impl Limits {
-    /// For clients that still have to show their token.
-    pub(crate) const UNKNOWN_CLIENT: Self =
+    /// The limits for clients that have not authenticated yet.
+    pub(crate) const UNAUTHENTICATED_CLIENT: Self =
         Self { arguments: 10, argument_bytes: 16 * 1_024, is_known: false };
 
-    /// A client without a token that exceeds a limit is disconnected, as in Redis.
-    fn check_known(self, what: &str) -> Result<(), ProtocolError> {
+    /// Fails for an unauthenticated client that exceeded a limit. As in Redis, it is then disconnected.
+    fn check_authenticated(self, what: &str) -> Result<(), ProtocolError> {
         let unknown = || ProtocolError(format!("unauthenticated {what}").into());
         self.is_known.then_some(()).ok_or_else(unknown)
     }
 }
 
-/// The client does not follow the protocol. Nothing that follows can be understood, so the connection ends.
+/// The client violated the protocol. Later input cannot be parsed, so the connection is closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("ERR Protocol error: {0}")]
 pub(crate) struct ProtocolError(Cow<'static, str>);
 
-/// The place of an argument in the buffer.
+/// The byte range of an argument in the buffer.
 pub(crate) type Argument = Range<usize>;
 
 /// A command that has arrived.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Parsed {
-    /// The places of its arguments. A command without any is to be ignored.
+    /// The byte ranges of the arguments. A command without arguments must be ignored.
     Arguments(Vec<Argument>),
-    /// Arguments that had to be copied, because a line has them in quotes.
+    /// The arguments of an inline command with quotes. They had to be copied.
     Quoted(Vec<Vec<u8>>),
-    /// It was skipped, for this reason.
+    /// The command was skipped, for this reason.
     Refused(CommandError),
 }
 
-/// What has been parsed of a command.
+/// An incremental command parser. It keeps the state of a partly received command.
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
-    /// Everything before was parsed.
+    /// The offset up to which the buffer has been parsed.
     at: usize,
-    /// How many arguments are still to come, if the beginning was parsed.
+    /// How many arguments are still to come. `None` until the array header is parsed.
     missing: Option<usize>,
-    /// How much of the next argument is behind `at`, with its line end.
+    /// How many bytes of the current argument come after `at`, including its line ending.
     next_bytes: Option<usize>,
     arguments: Vec<Argument>,
     /// Why the command is skipped, if it is.
@@ -79,12 +79,12 @@ impl Parser {
         self.at
     }
 
-    /// Whether a command has begun that is not complete.
+    /// Whether a command is partly parsed.
     pub(crate) const fn is_within_command(&self) -> bool {
         self.missing.is_some()
     }
 
-    /// Skips the rest of the command that has begun. Returns `false` if it is skipped already.
+    /// Skips the rest of the current command. Returns `false` if it was already being skipped.
     pub(crate) fn refuse(&mut self, reason: CommandError) -> bool {
         let is_new = self.refused.is_none();
         self.arguments = Vec::new();
@@ -113,7 +113,7 @@ impl Parser {
                     let len = usize::try_from(len).unwrap_or_default();
                     if len > limits.arguments {
                         let max = limits.arguments;
-                        limits.check_known("multibulk length")?;
+                        limits.check_authenticated("multibulk length")?;
                         self.refuse(format!("ERR the command has {len} arguments, more than the {max} allowed; split it").into());
                     }
                     self.missing = Some(len);
@@ -139,7 +139,7 @@ impl Parser {
                 let len = len.ok_or(ProtocolError("invalid bulk length".into()))?;
                 if len > limits.argument_bytes {
                     let max = limits.argument_bytes;
-                    limits.check_known("bulk length")?;
+                    limits.check_authenticated("bulk length")?;
                     self.refuse(format!("ERR an argument has {len} bytes, more than the {max} allowed; split the value over several keys").into());
                 }
                 len + 2
@@ -164,8 +164,8 @@ impl Parser {
         Ok(Some(self.refused.take().map_or(arguments, Parsed::Refused)))
     }
 
-    /// The number behind the next byte, up to the end of the line. `None` if the line is not complete, and within it if there is
-    /// no number.
+    /// Parses the length after the type byte, up to the end of the line. Returns `None` if the line is incomplete,
+    /// and `Some(None)` if it is not a number.
     #[expect(clippy::option_option, reason = "both absences mean something, one line apart")]
     fn length(&mut self, buffer: &[u8], what: &str) -> Result<Option<Option<i64>>, ProtocolError> {
         let rest = buffer.get(self.at + 1..).unwrap_or_default();
@@ -182,7 +182,7 @@ impl Parser {
         Ok(Some(parse_integer(rest.get(..end).unwrap_or_default())))
     }
 
-    /// A command as a line: words separated by spaces, perhaps in quotes.
+    /// Parses an inline command: words separated by spaces, which may be quoted.
     fn line(&mut self, buffer: &[u8]) -> Result<Option<Parsed>, ProtocolError> {
         let rest = buffer.get(self.at..).unwrap_or_default();
         let Some(end) = rest.iter().position(|byte| *byte == b'\n') else {
@@ -224,7 +224,7 @@ fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
             match byte {
                 b'"' | b'\'' => {
                     rest = quoted(*byte, after, &mut word)?;
-                    // A word ends with its quotes.
+                    // A closing quote must end the word.
                     if !matches!(rest, [] | [b' ' | b'\t' | b'\r', ..]) {
                         return None;
                     }
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_found_however_they_arrive() {
+    fn commands_parse_at_any_chunk_size() {
         let text = b"*2\r\n$3\r\nGET\r\n$1\r\na\r\nPING  x\r\n*0\r\nSET \"a b\\x41\\n\" 'c'\n*1\r\n$0\r\n\r\n";
         let expected: &[&[&[u8]]] =
             &[&[b"GET", b"a"], &[b"PING", b"x"], &[], &[b"SET", b"a bA\n", b"c"], &[b""]];
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_exceeds_a_limit_is_skipped_however_it_arrives() {
+    fn oversized_command_is_skipped_at_any_chunk_size() {
         let limits = Limits { arguments: 2, argument_bytes: 4, is_known: true };
         let text = b"*2\r\n$6\r\nPING\r\n\r\n$1\r\na\r\nA\r\n*3\r\n$1\r\na\r\n$0\r\n\r\n$1\r\nc\r\n*1\r\n$4\r\nfour\r\n";
         let expected: &[&[&[u8]]] = &[&[b"refused"], &[b"A"], &[b"refused"], &[b"four"]];
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_command_is_refused_with_the_reason() {
+    fn malformed_input_is_rejected_with_reason() {
         let long = "x".repeat(MAX_LINE_BYTES + 2);
         for (text, reason) in [
             ("*x\r\n", "invalid multibulk length"),
@@ -345,7 +345,7 @@ mod tests {
             ("*11\r\n", "unauthenticated multibulk length"),
             ("*1\r\n$16385\r\n", "unauthenticated bulk length"),
         ] {
-            let error = parsed(text.as_bytes(), 100, Limits::UNKNOWN_CLIENT).unwrap_err();
+            let error = parsed(text.as_bytes(), 100, Limits::UNAUTHENTICATED_CLIENT).unwrap_err();
             assert!(error.contains(reason), "{error}");
         }
     }
@@ -354,7 +354,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn any_arguments_come_back(
+        fn arbitrary_commands_round_trip(
             commands in proptest::collection::vec(
                 proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..20), 1..5), 0..5),
             piece in 1_usize..50,
@@ -372,7 +372,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(text in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_never_panic(text in proptest::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(parsed(&text, 7, KNOWN).map_or(true, |commands| commands.len() <= 200));
         }
     }

@@ -1,30 +1,43 @@
-//! `Replies`: takes replies apart that a node has written, so that those of several shards can be joined.
+//! `Replies`: splits encoded replies, so that the replies of several shards can be merged.
 
 use bytes::Bytes;
+use lally_formats::resp::{Decoder, Header};
 
 use super::numbers::parse_integer;
 use super::reply::CommandError;
 
-/// Replies that follow each other.
+/// An iterator over consecutive encoded replies.
 pub(crate) struct Replies(pub(crate) Bytes);
 
 impl Replies {
-    /// The elements of an array.
+    /// Iterates over the elements of an array reply.
     pub(crate) fn inside(mut array: Bytes) -> Self {
-        Self(array.split_off(first_line(&array).len()))
+        let mut decoder = Decoder::new(&array);
+        decoder.header();
+        Self(array.split_off(array.len() - decoder.rest.len()))
     }
 
     /// The value of an integer, or the length of a string or an array. -1 for a null.
     pub(crate) fn number(reply: &[u8]) -> i64 {
-        first_line(reply).trim_ascii_end().get(1..).and_then(parse_integer).unwrap_or(-1)
+        let number = match Decoder::new(reply).header() {
+            Some(Header::Integer(digits)) => parse_integer(digits),
+            Some(
+                Header::Bulk(len)
+                | Header::Verbatim(len)
+                | Header::Array(len)
+                | Header::Set(len)
+                | Header::Push(len)
+                | Header::Map(len),
+            ) => len.try_into().ok(),
+            _ => None,
+        };
+        number.unwrap_or(-1)
     }
 
     /// Fails if a reply is an error.
     pub(crate) fn check(reply: Bytes) -> Result<Bytes, CommandError> {
-        match &reply[..] {
-            [b'-', text @ .., b'\r', b'\n'] => {
-                Err(String::from_utf8_lossy(text).into_owned().into())
-            }
+        match Decoder::new(&reply).header() {
+            Some(Header::Error(text)) => Err(String::from_utf8_lossy(text).into_owned().into()),
             _ => Ok(reply),
         }
     }
@@ -34,27 +47,11 @@ impl Iterator for Replies {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let (mut end, mut missing) = (0, 1_usize);
-        while missing > 0
-            && let Some(rest @ [kind, ..]) = self.0.get(end..)
-        {
-            let length = usize::try_from(Self::number(rest)).map(|it| it.min(rest.len()));
-            end += first_line(rest).len();
-            missing -= 1;
-            match (kind, length) {
-                (b'$' | b'=', Ok(bytes)) => end += bytes + 2,
-                (b'*' | b'~' | b'>', Ok(elements)) => missing += elements,
-                (b'%', Ok(pairs)) => missing += 2 * pairs,
-                _ => {}
-            }
-        }
-        (end > 0).then(|| self.0.split_to(end.min(self.0.len())))
+        let mut decoder = Decoder::new(&self.0);
+        decoder.skip_value();
+        let len = self.0.len() - decoder.rest.len();
+        (len > 0).then(|| self.0.split_to(len))
     }
-}
-
-/// With its line break.
-fn first_line(bytes: &[u8]) -> &[u8] {
-    bytes.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -62,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_reply_ends_where_its_last_element_does() {
+    fn replies_split_at_their_boundaries() {
         let all = [
             ":7\r\n",
             "$-1\r\n",

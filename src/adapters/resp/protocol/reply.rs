@@ -3,16 +3,15 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-
-use crate::adapters::clients::errors::Code;
-use crate::adapters::clients::reply_budget::{NoRoom, ReplyBudget, Reservation, UNCOUNTED_BYTES};
-use crate::domain::{InvalidKey, Score};
-use crate::ports::{ClientError, Refusal};
+use lally_clients::errors::Code;
+use lally_clients::reply_budget::{NoRoom, ReplyBudget, Reservation, UNCOUNTED_BYTES};
+use lally_domain::{InvalidKey, Score};
+use lally_ports::{ClientError, Refusal};
 
 use super::glob::InvalidGlob;
 use super::numbers::{as_whole, float_text};
 
-/// No reply begins with this byte.
+/// Marks retry arguments in the buffer. No reply starts with this byte.
 const RETRY: u8 = b' ';
 
 /// Why a command was refused, as the client sees it: a code in capitals, and a sentence.
@@ -38,7 +37,7 @@ impl CommandError {
         Self(Cow::Borrowed(text))
     }
 
-    /// What metrics and the slow log say.
+    /// The error code for metrics and the slow log.
     pub(crate) fn code(&self) -> Code {
         match self.0.split(' ').next().unwrap_or_default() {
             "WRONGTYPE" => Code::WrongType,
@@ -101,7 +100,7 @@ impl From<ClientError> for CommandError {
             )
             .into(),
             ClientError::NotReady(why) => format!("LOADING the node is not ready: {why}").into(),
-            ClientError::NoHomeNode | ClientError::NoOwner => format!("NOREPLICAS {error}").into(),
+            ClientError::NoPrimary | ClientError::NoOwner => format!("NOREPLICAS {error}").into(),
             ClientError::DiskFull | ClientError::DurabilityLag => format!("MISCONF {error}").into(),
             ClientError::Overloaded(_) => format!("BUSY {error}; try again later").into(),
             ClientError::SpansShards => Self::MOVING,
@@ -111,16 +110,16 @@ impl From<ClientError> for CommandError {
     }
 }
 
-/// A buffer for replies. Its memory counts towards the budget for all.
+/// A buffer for replies. Its memory counts towards the reply budget that all clients share.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) bytes: Vec<u8>,
-    /// Strings that are not in `bytes`, each with the place where it belongs.
+    /// Shared strings that were not copied into `bytes`, each with its offset in `bytes`.
     shared: Vec<(usize, Bytes)>,
     reservation: Reservation,
-    /// How long it may get, if it is for a node that has less room.
+    /// The size limit, if the reply is for another node that has less memory left.
     pub(crate) max_bytes: usize,
-    /// Set when a string was left out, because there is no room for it. Then the reply is invalid.
+    /// Set when a string was omitted because it did not fit. The reply is then invalid.
     pub(crate) refused: Option<NoRoom>,
     pub(crate) is_resp3: bool,
 }
@@ -137,7 +136,7 @@ impl Reply {
         }
     }
 
-    /// Whether there is room for what was written, and for so many more bytes. If not, the reply is [refused](Self::refused).
+    /// Reserves memory for the content plus `more` bytes. Returns `false` if the reply is [refused](Self::refused).
     pub(crate) fn reserve(&mut self, more: usize) -> bool {
         let bytes = self.bytes.len() + more;
         if bytes > self.reservation.bytes() && self.refused.is_none() {
@@ -149,12 +148,12 @@ impl Reply {
         self.refused.is_none()
     }
 
-    /// Whether there is only a null from this place on, or [arguments for a retry](Self::retry_with).
+    /// Whether the content from offset `begun` is only a null, or [arguments for a retry](Self::retry_with).
     pub(crate) fn is_nothing_from(&self, begun: usize) -> bool {
         matches!(self.bytes.get(begun..), Some(b"*-1\r\n" | b"$-1\r\n" | b"_\r\n" | [RETRY, ..]))
     }
 
-    /// Tells the connection that a blocking command has found nothing, and has to be retried with these last arguments.
+    /// Signals that a blocking command found nothing, and must be retried with these as its last arguments.
     pub(crate) fn retry_with(&mut self, arguments: &[impl ToString]) {
         for argument in arguments {
             self.bytes.push(RETRY);
@@ -170,7 +169,7 @@ impl Reply {
         Some(all.split(|byte| *byte == RETRY).skip(1).map(<[u8]>::to_vec).collect())
     }
 
-    /// Takes out all that is to be sent. A copy would not count towards the budget, so it is avoided.
+    /// Removes and returns the whole content. Avoids a copy, which would not count towards the budget.
     pub(crate) fn take(&mut self) -> Vec<u8> {
         let all = if self.shared.is_empty() {
             std::mem::take(&mut self.bytes)
@@ -181,12 +180,12 @@ impl Reply {
         all
     }
 
-    /// Counts what was written, even if there is no room.
+    /// Counts the content towards the budget, even if that exceeds it.
     pub(crate) fn count_memory(&mut self) {
         self.reservation.set(self.bytes.len());
     }
 
-    /// Removes what was written behind this place, and frees its memory.
+    /// Truncates the content to `len` bytes, and frees the unused memory.
     pub(crate) fn truncate(&mut self, len: usize) {
         self.bytes.truncate(len);
         self.shared.retain(|(place, _)| *place < len);
@@ -212,7 +211,7 @@ impl Reply {
         self.bytes.len() + self.shared.iter().map(|(_, bytes)| bytes.len()).sum::<usize>()
     }
 
-    /// What is to be sent, in order.
+    /// The byte slices to send, in order.
     pub(crate) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         let shared = self.shared.iter().map(|(place, bytes)| (*place, &**bytes));
         let mut from = 0;
@@ -226,7 +225,7 @@ impl Reply {
         pieces.filter(|piece| !piece.is_empty())
     }
 
-    /// What was written, and the memory that is reserved for it.
+    /// Returns the written bytes and their memory reservation.
     pub(crate) fn into_parts(self) -> (Vec<u8>, Reservation) {
         (self.bytes, self.reservation)
     }
@@ -264,7 +263,7 @@ impl Reply {
         }
     }
 
-    /// A string that is written even if there is no room. The caller limits how many there are.
+    /// Writes a bulk string even if the budget is exhausted. The caller must limit how many it writes.
     pub(crate) fn short_bulk(&mut self, bytes: impl AsRef<[u8]>) {
         let bytes = bytes.as_ref();
         self.length(b'$', bytes.len());
@@ -272,7 +271,8 @@ impl Reply {
         self.bytes.extend_from_slice(b"\r\n");
     }
 
-    /// A string that many clients get. A long one is not copied, and its owner has counted it.
+    /// Writes a bulk string that many clients receive.
+    /// A long one is not copied, and its owner accounts for its memory.
     pub(crate) fn shared_bulk(&mut self, bytes: &Bytes) {
         if bytes.len() <= UNCOUNTED_BYTES {
             return self.short_bulk(bytes);
@@ -282,12 +282,12 @@ impl Reply {
         self.bytes.extend_from_slice(b"\r\n");
     }
 
-    /// Text for people.
+    /// Writes human-readable text: a verbatim string in RESP3, a bulk string in RESP2.
     pub(crate) fn verbatim(&mut self, text: &str) {
         self.formatted(b"txt", text.as_bytes());
     }
 
-    /// Text in a format whose name has three bytes.
+    /// Writes a verbatim string with a three-byte format name. In RESP2, writes a bulk string.
     pub(crate) fn formatted(&mut self, format: &[u8], text: &[u8]) {
         if !self.is_resp3 {
             return self.bulk(text);
@@ -321,7 +321,7 @@ impl Reply {
         }
     }
 
-    /// A number with a fraction that is formatted already.
+    /// Writes a float that is already formatted.
     pub(crate) fn decimal(&mut self, text: &str) {
         if !self.is_resp3 {
             self.bulk(text);
@@ -330,7 +330,7 @@ impl Reply {
         }
     }
 
-    /// A number as a string.
+    /// Writes a float as a bulk string, in both protocol versions.
     pub(crate) fn float_bulk(&mut self, number: f64) {
         match as_whole(number) {
             Some(whole) => self.bulk(digits(whole, &mut [0; 20])),
@@ -346,12 +346,12 @@ impl Reply {
         self.bytes.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"*-1\r\n" });
     }
 
-    /// This many replies follow.
+    /// Writes the header of an array. `len` replies must follow.
     pub(crate) fn array(&mut self, len: usize) {
         self.length(b'*', len);
     }
 
-    /// This many pairs of replies follow.
+    /// Writes the header of a map. `len` pairs of replies must follow.
     pub(crate) fn map(&mut self, len: usize) {
         if self.is_resp3 { self.length(b'%', len) } else { self.length(b'*', 2 * len) }
     }
@@ -360,7 +360,7 @@ impl Reply {
         self.length(if self.is_resp3 { b'~' } else { b'*' }, len);
     }
 
-    /// A message that is no answer to a command.
+    /// Writes the header of a push message, which is not a reply to a command.
     pub(crate) fn push(&mut self, len: usize) {
         self.length(if self.is_resp3 { b'>' } else { b'*' }, len);
     }
@@ -369,6 +369,15 @@ impl Reply {
         self.array(strings.len());
         for string in strings {
             self.bulk(string);
+        }
+    }
+
+    /// Writes pairs of names and values as a map.
+    pub(crate) fn string_map(&mut self, pairs: &[(&str, String)]) {
+        self.map(pairs.len());
+        for (name, value) in pairs {
+            self.bulk(name);
+            self.bulk(value);
         }
     }
 
@@ -397,7 +406,7 @@ impl Reply {
     }
 }
 
-/// A number as text, at the end of this buffer.
+/// Formats a number at the end of `buffer`, and returns that part.
 fn digits(number: i64, buffer: &mut [u8; 20]) -> &[u8] {
     let (mut left, mut len) = (number.unsigned_abs(), 0);
     for place in buffer.iter_mut().rev() {
@@ -426,14 +435,14 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_their_digits() {
+    fn integers_are_formatted_correctly() {
         for number in [0, 9, 10, -1, 1_234, i64::MAX, i64::MIN] {
             assert_eq!(written(false, |reply| reply.integer(number)), format!(":{number}\r\n"));
         }
     }
 
     #[test]
-    fn replies_differ_between_the_versions_where_the_protocol_does() {
+    fn resp2_and_resp3_use_their_own_encodings() {
         let all = |reply: &mut Reply| {
             reply.null();
             reply.null_array();
@@ -447,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_one_line() {
+    fn line_breaks_in_errors_are_replaced() {
         let error = CommandError::from("ERR a\r\nb".to_owned());
         assert_eq!(written(false, |reply| reply.error(&error)), "-ERR a  b\r\n");
     }

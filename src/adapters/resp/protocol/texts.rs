@@ -1,10 +1,10 @@
 //! What nodes send each other for their Redis clients: lists of texts, and sets of partitions.
 
 use bytes::{Buf, BufMut, Bytes};
+use lally_domain::layout::PartitionSet;
 
-use crate::domain::layout::PartitionSet;
-
-/// What a node publishes or asks is a list of texts. These are the first ones. `docs/protocol.md` says what follows.
+/// A message or request between nodes is a list of strings. These constants are the possible first strings.
+/// `docs/protocol.md` describes the rest.
 pub(crate) const PUBLISH: &[u8] = b"publish";
 pub(crate) const SPUBLISH: &[u8] = b"spublish";
 pub(crate) const MONITOR: &[u8] = b"monitor";
@@ -15,7 +15,7 @@ pub(crate) const SCRIPT_LOADED: &[u8] = b"loaded";
 pub(crate) const SCRIPT_RUN: &[u8] = b"run";
 pub(crate) const SCRIPTS_FLUSHED: &[u8] = b"flushed";
 
-/// Texts for another node. Each has its length before it: 4 bytes, big-endian.
+/// Encodes strings for another node. Each is prefixed with its length: 4 bytes, big-endian.
 pub(crate) fn encode_texts(texts: &[impl AsRef<[u8]>]) -> Bytes {
     let mut out = Vec::with_capacity(texts.iter().map(|text| 4 + text.as_ref().len()).sum());
     for text in texts {
@@ -25,7 +25,7 @@ pub(crate) fn encode_texts(texts: &[impl AsRef<[u8]>]) -> Bytes {
     out.into()
 }
 
-/// The texts up to the first one that is cut short.
+/// Decodes length-prefixed strings. Stops at the first truncated one.
 pub(crate) fn decode_texts(bytes: &Bytes) -> Vec<Bytes> {
     let mut rest = bytes.clone();
     let next = || {
@@ -35,7 +35,7 @@ pub(crate) fn decode_texts(bytes: &Bytes) -> Vec<Bytes> {
     std::iter::from_fn(next).collect()
 }
 
-/// Writes the number of runs, and the first and the last partition of each.
+/// Encodes a set of partitions: the number of ranges, then the first and the last partition of each.
 pub(crate) fn encode_partitions(partitions: &PartitionSet, out: &mut Vec<u8>) {
     let runs = partitions.runs();
     out.put_u16(u16::try_from(runs.len()).unwrap_or(u16::MAX));

@@ -1,4 +1,4 @@
-//! `bit`: operations on the bits of numbers, as in `LuaBitOp`. All numbers have 32 bits and a sign.
+//! `bit`: bitwise operations, as in `LuaBitOp`. All numbers are signed 32-bit integers.
 
 use mlua::{Lua, Table, Variadic};
 
@@ -12,7 +12,7 @@ fn to_bits(number: f64) -> i32 {
     (number.round_ties_even().rem_euclid(4_294_967_296.0) as u32).cast_signed()
 }
 
-pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let one = |name: &str, operation: fn(i32) -> i32| {
         let call = move |_: &Lua, number: f64| Ok(operation(to_bits(number)));

@@ -5,11 +5,12 @@ use std::time::Instant;
 
 use mlua::{Function, Lua, Table, Value};
 
-use crate::adapters::resp::commands::command::{Command, Flags, Run, check_arity};
-use crate::adapters::resp::commands::context::{Context, refused};
-use crate::adapters::resp::commands::permissions::check_access;
-use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::adapters::resp::protocol::texts::{SCRIPT_RUN, encode_texts};
+use crate::execution::context::{Context, refused};
+use crate::protocol::reply::{CommandError, Reply};
+use crate::protocol::texts::{SCRIPT_RUN, encode_texts};
+use crate::table::command::{Command, Run, check_arity};
+use crate::table::flags::Flags;
+use crate::table::permissions::check_access;
 
 use super::engine::{Engine, Scripts, Shebang, describe, not_registered, sha1};
 use super::library::{Catalog, Library};
@@ -18,7 +19,7 @@ use super::values;
 use super::values::{ResultError, ResultWriter, UsesResp3, one_line, shortened};
 
 /// How a script or a function is called.
-pub(crate) struct Call<'a> {
+pub(crate) struct ScriptCall<'a> {
     /// The hash of the script, or the name of the function.
     pub(crate) name: &'a str,
     pub(crate) is_function: bool,
@@ -28,11 +29,11 @@ pub(crate) struct Call<'a> {
 }
 
 impl Scripts {
-    /// Runs a script and writes its result. There is no `source` if the client has sent only the hash.
+    /// Runs a script and writes its result. `source` is `None` if the client sent only the hash.
     pub(crate) fn run(
         &self,
-        c: &mut Context<'_>,
-        call: &Call<'_>,
+        ctx: &mut Context<'_>,
+        call: &ScriptCall<'_>,
         source: Option<&[u8]>,
     ) -> Result<(), CommandError> {
         let known = self.sources.lock().get(call.name);
@@ -40,12 +41,12 @@ impl Scripts {
         let source =
             source.ok_or(CommandError::new("NOSCRIPT No matching script. Please use EVAL."))?;
         let mut state = self.state.lock();
-        let result = state.compile(call.name, source, deadline(c)).and_then(|script| {
+        let result = state.compile(call.name, source, deadline(ctx)).and_then(|script| {
             if known.is_none() && self.sources.lock().insert(call.name, source, false) {
-                c.data.publish(encode_texts(&[SCRIPT_RUN, source]));
+                ctx.data.publish(encode_texts(&[SCRIPT_RUN, source]));
             }
             let is_read_only = call.is_read_only || Shebang::of(source)?.is_read_only;
-            state.engine()?.run(c, call, &script, is_read_only)
+            state.engine()?.run(ctx, call, &script, is_read_only)
         });
         state.free_memory(&self.sources);
         result
@@ -54,12 +55,12 @@ impl Scripts {
     /// Runs the code of a library, to find out which functions it has.
     pub(crate) fn register(
         &self,
-        c: &mut Context<'_>,
+        ctx: &mut Context<'_>,
         name: &str,
         code: &[u8],
     ) -> Result<Library, CommandError> {
         let (mut state, sha) = (self.state.lock(), sha1(code));
-        let functions = state.register(&sha, code, deadline(c));
+        let functions = state.register(&sha, code, deadline(ctx));
         let functions = functions.and_then(|it| describe(&it).map_err(|it| not_registered(&it)));
         state.free_memory(&self.sources);
         let functions = Some(functions?).filter(|functions| !functions.is_empty());
@@ -70,8 +71,8 @@ impl Scripts {
     /// Runs a function of a library and writes its result.
     pub(crate) fn run_function(
         &self,
-        c: &mut Context<'_>,
-        call: &Call<'_>,
+        ctx: &mut Context<'_>,
+        call: &ScriptCall<'_>,
         catalog: &Catalog,
         library: &Library,
     ) -> Result<(), CommandError> {
@@ -79,13 +80,13 @@ impl Scripts {
         let known = state.engine.as_ref().zip(state.registered.get(&library.sha));
         let functions = match known.and_then(|(engine, it)| engine.lua.registry_value(it).ok()) {
             Some(functions) => Ok(functions),
-            None => state.register(&library.sha, &catalog.code(library), deadline(c)),
+            None => state.register(&library.sha, &catalog.code(library), deadline(ctx)),
         };
         let result = functions.and_then(|functions| {
             let function = functions.raw_get::<Table>(call.name.to_ascii_lowercase());
             let callback = function.and_then(|function| function.raw_get("callback"));
             let callback = callback.map_err(|error| not_registered(&error))?;
-            state.engine()?.run(c, call, &callback, call.is_read_only)
+            state.engine()?.run(ctx, call, &callback, call.is_read_only)
         });
         state.free_memory(&self.sources);
         result
@@ -95,42 +96,43 @@ impl Scripts {
 impl Engine {
     fn run(
         &self,
-        c: &mut Context<'_>,
-        call: &Call<'_>,
+        ctx: &mut Context<'_>,
+        call: &ScriptCall<'_>,
         script: &Function,
         is_read_only: bool,
     ) -> Result<(), CommandError> {
-        let inner = Reply::new(&c.server.reply_budget, false);
-        let outer = std::mem::replace(&mut c.reply, inner);
-        let db = c.db;
+        let inner = Reply::new(&ctx.server.reply_budget, false);
+        let outer = std::mem::replace(&mut ctx.reply, inner);
+        let db = ctx.db;
         self.lua.set_app_data(UsesResp3(false));
-        c.data.begin();
-        let result = self.call(c, call, script, is_read_only);
-        c.db = db;
-        c.reply = outer;
+        ctx.data.begin();
+        let result = self.call(ctx, call, script, is_read_only);
+        ctx.db = db;
+        ctx.reply = outer;
         self.lua.remove_global_hook();
         let result = match result {
             Ok((true, value)) => build_values(&self.lua, 0, || {
-                ResultWriter::new(&self.lua, &mut c.reply).write(&value, 0)
+                ResultWriter::new(&self.lua, &mut ctx.reply).write(&value, 0)
             }),
             Ok((false, error)) => {
                 let error = failure(&error, call);
-                let is_stopped =
-                    c.lacked_room || is_out_of_memory(&error.0) || check_time(&self.lua).is_err();
+                let is_stopped = ctx.reply_did_not_fit
+                    || is_out_of_memory(&error.0)
+                    || check_time(&self.lua).is_err();
                 Err(ResultError { error, is_stopped })
             }
             Err(error) => Err(error.into()),
         };
-        // As in Redis, what a script has written before an error stays. But if it was stopped, nothing does.
+        // As in Redis, writes before an error are kept. But a script that exceeded a limit is rolled back.
         let is_stopped = result.as_ref().is_err_and(|failed| failed.is_stopped);
-        c.data.end(!is_stopped && c.reply.reserve(0));
+        ctx.data.end(!is_stopped && ctx.reply.reserve(0));
         result.map_err(|failed| failed.error)
     }
 
     fn call(
         &self,
-        c: &mut Context<'_>,
-        call: &Call<'_>,
+        ctx: &mut Context<'_>,
+        call: &ScriptCall<'_>,
         script: &Function,
         is_read_only: bool,
     ) -> mlua::Result<(bool, Value)> {
@@ -143,17 +145,17 @@ impl Engine {
             }
             Ok::<_, mlua::Error>(table)
         };
-        limit_time(&self.lua, deadline(c))?;
+        limit_time(&self.lua, deadline(ctx))?;
         let [keys, arguments] = [call.keys, call.arguments].map(|all| {
             build_values(&self.lua, all.iter().map(|text| text.len() + 1).sum(), || strings(all))
         });
         let (keys, arguments) = (keys?, arguments?);
-        let c = RefCell::new(c);
+        let ctx = RefCell::new(ctx);
         self.lua.scope(|scope| {
             let execute = scope.create_function(
                 |lua, (is_check, count, arguments): (bool, usize, Table)| {
-                    let mut c = c.try_borrow_mut().map_err(mlua::Error::runtime)?;
-                    execute(lua, &mut c, &arguments, count, is_check, is_read_only)
+                    let mut ctx = ctx.try_borrow_mut().map_err(mlua::Error::runtime)?;
+                    execute(lua, &mut ctx, &arguments, count, is_check, is_read_only)
                 },
             )?;
             self.run.call((execute, keys, arguments, script, call.is_function))
@@ -161,16 +163,16 @@ impl Engine {
     }
 }
 
-/// When the scripts of this program are stopped.
-fn deadline(c: &mut Context<'_>) -> Instant {
-    *c.scripts_end.get_or_insert_with(|| Instant::now() + MAX_TIME)
+/// Returns the deadline for the scripts of this batch. The first call sets it.
+fn deadline(ctx: &mut Context<'_>) -> Instant {
+    *ctx.scripts_end.get_or_insert_with(|| Instant::now() + MAX_TIME)
 }
 
-/// Executes a command that a script has called. With `is_check`, it only returns whether the client's token allows it. An error
-/// is a table with the field `err`, and `true`.
+/// Executes a command that a script has called. With `is_check`, only returns whether the client's token allows
+/// it. On an error, returns a table with the field `err`, and `true`.
 fn execute(
     lua: &Lua,
-    c: &mut Context<'_>,
+    ctx: &mut Context<'_>,
     arguments: &Table,
     count: usize,
     is_check: bool,
@@ -212,16 +214,16 @@ fn execute(
         return error(&format!("ERR Unknown Redis command called from script: '{name}'"));
     };
     if is_check {
-        return Ok((Value::Boolean(check_access(c.access, command, &slices).is_ok()), false));
+        return Ok((Value::Boolean(check_access(ctx.access, command, &slices).is_ok()), false));
     }
     if let Err(refusal) = check_callable(command, slices.len(), is_read_only) {
         return error(&refusal.0);
     }
-    c.reply.truncate(0);
-    c.reply.is_resp3 = UsesResp3::of(lua).0;
-    let is_error = c.execute(command, &slices).is_err();
+    ctx.reply.truncate(0);
+    ctx.reply.is_resp3 = UsesResp3::of(lua).0;
+    let is_error = ctx.execute(command, &slices).is_err();
     Ok((
-        build_values(lua, c.reply.bytes.len(), || values::to_lua(lua, &c.reply.bytes))?.0,
+        build_values(lua, ctx.reply.bytes.len(), || values::to_lua(lua, &ctx.reply.bytes))?,
         is_error,
     ))
 }
@@ -258,8 +260,8 @@ fn check_callable(
     Ok(())
 }
 
-/// What the client is told of an error that ended a script.
-fn failure(error: &Value, call: &Call<'_>) -> CommandError {
+/// Converts the Lua error that ended a script to the error reply for the client.
+fn failure(error: &Value, call: &ScriptCall<'_>) -> CommandError {
     let text = match error {
         Value::Table(table) => match table.raw_get::<Value>("err") {
             Ok(Value::String(text)) => shortened(&text),

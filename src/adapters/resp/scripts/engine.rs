@@ -8,7 +8,7 @@ use mlua::{Function, Lua, LuaOptions, RegistryKey, StdLib, Table, Value};
 use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use crate::adapters::resp::protocol::reply::CommandError;
+use crate::protocol::reply::CommandError;
 
 use super::library::{CatalogCache, FunctionInfo};
 use super::limits::{MAX_MEMORY, MAX_TIME, check_size, check_time, limit_time};
@@ -20,35 +20,35 @@ use super::{bits, json, msgpack, pack};
 /// How much of each argument of `redis.log` is logged.
 const LOGGED_BYTES: usize = 1_024;
 
-/// How long the names and descriptions of the functions in a library may be together.
+/// The limit on the total size of the function names and descriptions in a library.
 const DESCRIBED_BYTES: usize = 1 << 20;
 
-/// The version of Redis that scripts and clients are told.
+/// The Redis version that is reported to scripts and clients.
 pub(crate) const REDIS_VERSION: &str = "7.4.1";
 const REDIS_VERSION_NUMBER: u32 = 0x0007_0401;
 
 #[derive(Default)]
 pub(crate) struct Scripts {
-    /// Never held while a script runs.
+    /// The source code of the known scripts. The lock is never held while a script runs.
     pub(crate) sources: Mutex<Sources>,
     pub(crate) catalog: CatalogCache,
-    pub(super) state: Mutex<State>,
+    pub(crate) state: Mutex<State>,
 }
 
 #[derive(Default)]
-pub(super) struct State {
-    pub(super) engine: Option<Engine>,
-    /// By hash. Not a `Function`, because Rust can refer to only 8,000 values of Lua directly.
+pub(crate) struct State {
+    pub(crate) engine: Option<Engine>,
+    /// Compiled scripts by hash. Not a `Function`, because Rust can refer to only 8,000 Lua values directly.
     compiled: HashMap<String, RegistryKey>,
     /// The functions that libraries have registered, by the hash of their code. A library that is missing here runs again.
-    pub(super) registered: HashMap<String, RegistryKey>,
+    pub(crate) registered: HashMap<String, RegistryKey>,
 }
 
-pub(super) struct Engine {
-    pub(super) lua: Lua,
-    pub(super) compile: Function,
-    pub(super) run: Function,
-    pub(super) register: Function,
+pub(crate) struct Engine {
+    pub(crate) lua: Lua,
+    pub(crate) compile: Function,
+    pub(crate) run: Function,
+    pub(crate) register: Function,
 }
 
 /// The SHA-1 of a script, in hexadecimal digits.
@@ -76,7 +76,7 @@ impl Scripts {
         Ok(sha)
     }
 
-    /// Keeps scripts as if they had been run.
+    /// Caches scripts as if they had been run, so they may be evicted later.
     pub(crate) fn remember(&self, sources: &[impl AsRef<[u8]>]) {
         for source in sources.iter().map(AsRef::as_ref) {
             let sha = sha1(source);
@@ -99,7 +99,7 @@ impl Scripts {
 }
 
 impl State {
-    pub(super) fn engine(&mut self) -> Result<&Engine, CommandError> {
+    pub(crate) fn engine(&mut self) -> Result<&Engine, CommandError> {
         let failed = |error| CommandError::from(format!("ERR Lua does not start: {error}"));
         match &mut self.engine {
             Some(engine) => Ok(engine),
@@ -107,8 +107,8 @@ impl State {
         }
     }
 
-    /// Compiles a script, unless it has been compiled.
-    pub(super) fn compile(
+    /// Compiles a script, or returns the cached result.
+    pub(crate) fn compile(
         &mut self,
         sha: &str,
         source: &[u8],
@@ -132,7 +132,7 @@ impl State {
     }
 
     /// Runs the code of a library. Returns its functions by their names in lower case.
-    pub(super) fn register(
+    pub(crate) fn register(
         &mut self,
         sha: &str,
         code: &[u8],
@@ -152,8 +152,9 @@ impl State {
         Ok(functions)
     }
 
-    /// Leaves at least three quarters of the memory to the next script. If compiled scripts take more, Lua starts again.
-    pub(super) fn free_memory(&mut self, sources: &Mutex<Sources>) {
+    /// Frees memory, so that the next script has at least three quarters of the limit. Restarts Lua if the compiled
+    /// scripts use too much.
+    pub(crate) fn free_memory(&mut self, sources: &Mutex<Sources>) {
         if self.compiled.len() > KEPT_SCRIPTS {
             let sources = sources.lock();
             if self.compiled.len() > sources.count() + KEPT_SCRIPTS {
@@ -170,12 +171,12 @@ impl State {
 }
 
 /// The flags in the first line of a script, such as `#!lua flags=no-writes`.
-pub(super) struct Shebang {
-    pub(super) is_read_only: bool,
+pub(crate) struct Shebang {
+    pub(crate) is_read_only: bool,
 }
 
 impl Shebang {
-    pub(super) fn of(source: &[u8]) -> Result<Self, CommandError> {
+    pub(crate) fn of(source: &[u8]) -> Result<Self, CommandError> {
         let mut parsed = Self { is_read_only: false };
         let Some(line) = source.strip_prefix(b"#!") else { return Ok(parsed) };
         let end = line.iter().position(|byte| *byte == b'\n');
@@ -208,7 +209,7 @@ impl Shebang {
 }
 
 impl Engine {
-    pub(super) fn new() -> mlua::Result<Self> {
+    pub(crate) fn new() -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         lua.set_memory_limit(MAX_MEMORY)?;
@@ -239,7 +240,7 @@ impl Engine {
                 String::from_utf8_lossy(bytes.get(..LOGGED_BYTES).unwrap_or(&bytes)).into_owned()
             };
             let text = text.iter().map(beginning).collect::<Vec<_>>().join(" ");
-            // Scripts log what users have in their keys and values, so nobody sees it by default.
+            // Scripts may log keys and values of users, so this is hidden by default.
             tracing::debug!(level, text, "script");
             Ok(())
         };
@@ -249,13 +250,13 @@ impl Engine {
         Ok(Self { lua, compile, run, register })
     }
 
-    pub(super) fn compile(
+    pub(crate) fn compile(
         &self,
         source: &[u8],
         name: &str,
         deadline: Instant,
     ) -> mlua::Result<Function> {
-        // A comment instead of the first line, so that line numbers stay.
+        // Turn the shebang line into a comment, so that line numbers do not change.
         let comment: &[u8] = if source.starts_with(b"#!") { b"--" } else { b"" };
         let text = self.lua.create_string([comment, source].concat())?;
         limit_time(&self.lua, deadline)?;
@@ -269,7 +270,7 @@ impl Engine {
 }
 
 /// Copies the names, descriptions and flags of registered functions out of Lua.
-pub(super) fn describe(functions: &Table) -> mlua::Result<BTreeMap<String, FunctionInfo>> {
+pub(crate) fn describe(functions: &Table) -> mlua::Result<BTreeMap<String, FunctionInfo>> {
     let (mut described, mut bytes) = (BTreeMap::new(), 0);
     functions.for_each(|key: String, function: Table| {
         let description: Option<mlua::LuaString> = function.raw_get("description")?;
@@ -285,12 +286,12 @@ pub(super) fn describe(functions: &Table) -> mlua::Result<BTreeMap<String, Funct
     Ok(described)
 }
 
-pub(super) fn not_registered(error: &mlua::Error) -> CommandError {
+pub(crate) fn not_registered(error: &mlua::Error) -> CommandError {
     format!("ERR Error registering functions: ERR {}", one_line(&error.to_string())).into()
 }
 
 /// The line of the script that has called `redis.call`. `None` if it was called from a library.
 #[expect(clippy::redundant_closure_for_method_calls, reason = "the method is not general enough")]
-pub(super) fn current_line(lua: &Lua) -> Option<usize> {
+pub(crate) fn current_line(lua: &Lua) -> Option<usize> {
     lua.inspect_stack(2, |caller| caller.current_line()).flatten()
 }

@@ -7,16 +7,16 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 
 use super::limits::{check_size, check_time};
 
-/// How deep a table may be nested. Each level takes room on the stack of the thread. `serde_json` reads as many.
+/// The maximum nesting depth of a table. Each level uses stack space. `serde_json` has the same limit.
 const MAX_DEPTH: usize = 128;
 
-/// The limits are checked after so many bytes of a string.
+/// While a string is encoded, the time and size limits are checked at this interval, in bytes.
 const CHECKED_BYTES: usize = 4_096;
 
-/// Numbers have this many digits.
+/// The number of significant digits in encoded numbers.
 const DIGITS: usize = 14;
 
-pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("null", Value::NULL)?;
     library.raw_set(
@@ -54,7 +54,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(library)
 }
 
-/// Makes Lua values of JSON while it is read, so that they count towards the memory of scripts.
+/// Builds Lua values directly while parsing JSON, so that they count towards the memory limit of scripts.
 #[derive(Clone, Copy)]
 struct Decoder<'a>(&'a Lua);
 
@@ -131,7 +131,7 @@ fn encode(lua: &Lua, value: &Value, text: &mut Vec<u8>, depth: usize) -> mlua::R
         Value::Boolean(is_true) => text.extend_from_slice(is_true.to_string().as_bytes()),
         Value::Integer(number) => text.extend_from_slice(whole(*number).as_bytes()),
         Value::Number(number) if number.is_finite() => {
-            text.extend_from_slice(shortened(*number).as_bytes());
+            text.extend_from_slice(format_number(*number).as_bytes());
         }
         Value::Number(_) => {
             return Err(mlua::Error::runtime(
@@ -179,7 +179,7 @@ fn encode_table(lua: &Lua, table: &Table, text: &mut Vec<u8>, depth: usize) -> m
         match name {
             Value::String(name) => encode_string(lua, &name.as_bytes(), text)?,
             Value::Integer(name) => encode_string(lua, whole(name).as_bytes(), text)?,
-            Value::Number(name) => encode_string(lua, shortened(name).as_bytes(), text)?,
+            Value::Number(name) => encode_string(lua, format_number(name).as_bytes(), text)?,
             _ => {
                 let message = "Cannot serialise table: table key must be a number or string";
                 return Err(mlua::Error::runtime(message));
@@ -192,8 +192,9 @@ fn encode_table(lua: &Lua, table: &Table, text: &mut Vec<u8>, depth: usize) -> m
     Ok(())
 }
 
-/// The number of keys and the largest one, if all are positive whole numbers. `None` if the table has others, or is empty.
-pub(super) fn array_shape(table: &Table) -> mlua::Result<Option<(usize, usize)>> {
+/// Returns the number of keys and the largest key, if all keys are positive integers. Otherwise, or if the table
+/// is empty, returns `None`.
+pub(crate) fn array_shape(table: &Table) -> mlua::Result<Option<(usize, usize)>> {
     let (mut count, mut largest) = (0_usize, 0_usize);
     for pair in table.pairs::<Value, Value>() {
         let place = match pair?.0 {
@@ -238,14 +239,14 @@ fn encode_string(lua: &Lua, string: &[u8], text: &mut Vec<u8>) -> mlua::Result<(
     Ok(())
 }
 
-/// Long whole numbers lose digits, as in Redis.
+/// Formats an integer. As in Redis, large integers lose digits.
 #[expect(clippy::cast_precision_loss, reason = "in Lua, it is such a number")]
 fn whole(number: i64) -> String {
-    shortened(number as f64)
+    format_number(number as f64)
 }
 
-/// As `%.14g` writes it.
-fn shortened(number: f64) -> String {
+/// Formats a number like `%.14g` in C.
+fn format_number(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < 1e14 {
         return format!("{number:.0}");
     }

@@ -6,20 +6,20 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use lally_domain::{Collection, InternalKey, KeyType, Record, Timestamp};
+use lally_ports::Transaction;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::{Collection, InternalKey, KeyType, Record, Timestamp};
-use crate::ports::Transaction;
+use crate::protocol::reply::CommandError;
 
-/// What is known of a library without running it.
+/// The metadata of a library, which is available without running its code.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Library {
     pub(crate) name: String,
     /// The SHA-1 of its code.
     pub(crate) sha: String,
-    /// By their names in lower case.
+    /// The library's functions, by lower-case name.
     pub(crate) functions: BTreeMap<String, FunctionInfo>,
 }
 
@@ -37,17 +37,22 @@ pub(crate) struct Catalog {
     checksum: u64,
     stored: Collection,
     pub(crate) libraries: BTreeMap<String, Arc<Library>>,
-    /// By the names of their functions in lower case. After a network partition, several libraries can have the same function.
-    /// Then the last one in alphabetical order wins.
+    /// The library of each function, by lower-case function name. After a network partition, several libraries can
+    /// define the same function. Then the last library in alphabetical order wins.
     pub(crate) by_function: HashMap<String, Arc<Library>>,
 }
 
-/// The catalog that was read last.
+/// Caches the most recently read catalog.
 #[derive(Default)]
 pub(crate) struct CatalogCache(Mutex<Arc<Catalog>>);
 
+/// The name of the library with this code, from a first line such as `#!lua name=shop`. `None` if that line is invalid.
+pub fn library_name(code: &[u8]) -> Option<String> {
+    Library::name_in(code).ok()
+}
+
 impl Library {
-    /// The name in the first line of its code, such as `#!lua name=shop`.
+    /// Parses the library name from the first line of `code`, such as `#!lua name=shop`.
     pub(crate) fn name_in(code: &[u8]) -> Result<String, CommandError> {
         let rest =
             code.strip_prefix(b"#!").ok_or(CommandError::new("ERR Missing library metadata"))?;
@@ -78,7 +83,7 @@ impl Library {
         Ok(name.to_owned())
     }
 
-    /// The value that is stored.
+    /// Encodes the library for storage: one line of JSON metadata, then the code.
     pub(crate) fn encode(&self, code: &[u8]) -> Vec<u8> {
         [&serde_json::to_vec(self).unwrap_or_default(), &b"\n"[..], code].concat()
     }
@@ -87,7 +92,7 @@ impl Library {
 impl Catalog {
     pub(crate) fn of(record: &Record, now: Timestamp) -> Self {
         let (checksum, stored) =
-            (record.checksum(now), record.collection(KeyType::Map, now).unwrap_or_default());
+            (record.checksum(now), record.collection(KeyType::Hash, now).unwrap_or_default());
         let (mut libraries, mut by_function) = (BTreeMap::new(), HashMap::new());
         let decode = |value: &[u8]| serde_json::from_slice::<Library>(split_line(value)?.0).ok();
         for library in stored.elements().filter_map(|it| decode(&it.value())).map(Arc::new) {

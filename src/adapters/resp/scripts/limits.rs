@@ -3,34 +3,34 @@
 //! Lua cannot be interrupted within an instruction or a library function. So the time is checked between them, after every
 //! function and every few instructions.
 //!
-//! Lua counts its own memory, but not that of functions that are written in Rust. And a table can contain the same table or
-//! string many times, so a small one can describe an endless text. So each function that walks a table or builds a text checks
-//! both limits as it goes, and builds no copy outside of Lua other than that text.
+//! Lua counts its own memory, but not that of functions written in Rust. Also, a table can contain the same table
+//! or string many times, so a small table can expand to unbounded text. So each function that walks a table or
+//! builds a text checks both limits as it goes, and keeps no copy outside Lua other than that text.
 
 use std::time::{Duration, Instant};
 
 use mlua::{HookTriggers, Lua, VmState};
 
-/// How long the scripts of a program may run together. All other programs of the cluster wait for them. The fuzzer writes many
-/// endless loops, and should not spend its time in them.
-pub(super) const MAX_TIME: Duration = Duration::from_millis(if cfg!(fuzzing) { 50 } else { 2_000 });
+/// The total time limit for the scripts of one command batch. They block all other batches of the cluster.
+/// It is shorter when fuzzing, because the fuzzer writes many endless loops.
+pub(crate) const MAX_TIME: Duration = Duration::from_millis(if cfg!(fuzzing) { 50 } else { 2_000 });
 
 /// How much memory all scripts may use together. Each text or result that is built outside of Lua has the same limit.
-pub(super) const MAX_MEMORY: usize = 64 << 20;
+pub(crate) const MAX_MEMORY: usize = 64 << 20;
 
 const TOO_SLOW: &str =
     "the script took too long, and was stopped; nothing that it has written takes effect";
 
-/// When the script is stopped.
+/// The time at which the running script is aborted.
 struct Deadline(Instant);
 
-/// Stops the script at this time.
-pub(super) fn limit_time(lua: &Lua, deadline: Instant) -> mlua::Result<()> {
+/// Aborts the running script when `deadline` passes.
+pub(crate) fn limit_time(lua: &Lua, deadline: Instant) -> mlua::Result<()> {
     lua.set_app_data(Deadline(deadline));
     check_every(lua, check_interval(lua.used_memory()), deadline)
 }
 
-/// Checks the time after every function, and after so many instructions.
+/// Checks the deadline after every function return, and every `interval` instructions.
 fn check_every(lua: &Lua, interval: u32, deadline: Instant) -> mlua::Result<()> {
     let triggers = HookTriggers::new().on_returns().every_nth_instruction(interval);
     lua.set_global_hook(triggers, move |lua, _| {
@@ -55,16 +55,16 @@ fn check_interval(used_bytes: usize) -> u32 {
 }
 
 /// Fails when the script has taken too long.
-pub(super) fn check_time(lua: &Lua) -> mlua::Result<()> {
+pub(crate) fn check_time(lua: &Lua) -> mlua::Result<()> {
     let is_over = lua.app_data_ref::<Deadline>().is_some_and(|end| Instant::now() >= end.0);
     if is_over { Err(mlua::Error::runtime(TOO_SLOW)) } else { Ok(()) }
 }
 
-/// Builds values of Lua from so many bytes. `build` must not run code of Lua.
+/// Calls `build`, which creates Lua values from `bytes` bytes of input. It must not run Lua code.
 ///
 /// While there is a memory limit, mlua wraps each allocation in a protected call. That took a quarter of the time of `BullMQ`'s
 /// scripts. So the limit is lifted if these bytes cannot reach it.
-pub(super) fn build_values<T>(lua: &Lua, bytes: usize, build: impl FnOnce() -> T) -> T {
+pub(crate) fn build_values<T>(lua: &Lua, bytes: usize, build: impl FnOnce() -> T) -> T {
     // One byte of MessagePack can become a table.
     if lua.used_memory().saturating_add(bytes.saturating_mul(256)) < MAX_MEMORY / 2 {
         lua.set_memory_limit(0).ok();
@@ -74,8 +74,8 @@ pub(super) fn build_values<T>(lua: &Lua, bytes: usize, build: impl FnOnce() -> T
     values
 }
 
-/// Fails if a script may not make something of this length outside of Lua.
-pub(super) fn check_size(bytes: usize) -> mlua::Result<()> {
+/// Fails if a text or result of this size, built outside Lua, exceeds the memory limit.
+pub(crate) fn check_size(bytes: usize) -> mlua::Result<()> {
     if bytes > MAX_MEMORY {
         let text = "not enough memory: a text or result of the script exceeds 64 MiB";
         return Err(mlua::Error::MemoryError(text.to_owned()));

@@ -6,16 +6,16 @@ use rmp::{Marker, decode, encode};
 use super::json::array_shape;
 use super::limits::{build_values, check_size, check_time};
 
-/// Deeper tables are packed as nil, as in the library of Redis.
+/// Tables nested deeper than this are packed as nil, as in Redis's library.
 const MAX_DEPTH: usize = 16;
 
-/// Deeper data is not unpacked.
+/// The maximum nesting depth when unpacking.
 const MAX_UNPACKED_DEPTH: usize = 128;
 
 /// How many values a function can return. Rust can refer to only 8,000 values of Lua at a time.
 const MAX_RETURNED_VALUES: usize = 7_500;
 
-pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.raw_set(
         "pack",
@@ -105,7 +105,7 @@ fn pack_table(lua: &Lua, table: &Table, bytes: &mut Vec<u8>, depth: usize) -> ml
     })
 }
 
-/// Nothing in the memory of scripts is longer.
+/// Converts a length to `u32`. The memory limit of scripts ensures that it fits.
 fn length(len: usize) -> u32 {
     u32::try_from(len).unwrap_or(u32::MAX)
 }
@@ -114,7 +114,7 @@ fn written<T>(result: Result<T, encode::ValueWriteError>) -> mlua::Result<()> {
     result.map(drop).map_err(mlua::Error::external)
 }
 
-/// Unpacks some values from a place on. Returns the place behind them if there is more.
+/// Unpacks up to `limit` values from offset `from`. Also returns the next offset if more data follows.
 fn unpack(
     lua: &Lua,
     bytes: &[u8],
@@ -173,7 +173,7 @@ fn unpack_value(lua: &Lua, rest: &mut &[u8], depth: usize) -> mlua::Result<Value
             }
             Ok(Value::Table(table))
         }
-        // Whole numbers. This refuses all other kinds.
+        // Integers. This rejects all other types.
         _ => decode::read_int(rest).map(Value::Number).map_err(bad_data),
     }
 }

@@ -1,8 +1,8 @@
 //! `struct`: binary formats for scripts, as in the library of Roberto Ierusalimschy.
 //!
-//! `>` and `<` choose the order of bytes, `!n` the alignment. `b`, `h`, `i`, `l` and `T` are whole numbers, in capitals without a
-//! sign, `In` has n bytes. `f` and `d` are numbers with a fraction, `s` is a text with a zero byte at its end, `cn` has n bytes, or as
-//! many as the last number says, and `x` is a zero byte.
+//! `>` and `<` select the byte order, and `!n` the alignment. `b`, `h`, `i`, `l` and `T` are integers, unsigned if
+//! in capitals. `In` has n bytes. `f` and `d` are floats, and `s` is a zero-terminated string. `cn` is a string of
+//! n bytes, or of the length that the previous number gives. `x` is a zero byte.
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
 
@@ -12,7 +12,7 @@ const MAX_BYTES: usize = 1 << 20;
 /// The longest format. Rust can refer to only 8,000 values of Lua at a time.
 const MAX_FORMAT_BYTES: usize = 7_900;
 
-pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.raw_set(
         "pack",
@@ -61,10 +61,10 @@ enum Item {
         is_signed: bool,
     },
     Float(usize),
-    /// A text that ends with a zero byte.
+    /// A zero-terminated string.
     Text,
     Bytes(usize),
-    /// As many bytes as the number before says.
+    /// `c0`: a string whose length is the previous number.
     Counted,
     Padding,
 }
@@ -92,7 +92,7 @@ impl<'a> FormatReader<'a> {
         std::str::from_utf8(digits).ok()?.parse().ok()
     }
 
-    /// The next item, and how many bytes come before it at this place.
+    /// Returns the next item, and the padding that it needs at offset `at`.
     fn next(&mut self, at: usize) -> mlua::Result<Option<(Item, usize)>> {
         loop {
             let Some((kind, rest)) = self.rest.split_first() else { return Ok(None) };
@@ -209,7 +209,7 @@ fn push(packed: &mut Vec<u8>, mut little: Vec<u8>, is_little: bool) {
     packed.append(&mut little);
 }
 
-/// Returns the values, and the place behind them, counted from 1.
+/// Returns the unpacked values, followed by the 1-based position after them.
 fn unpack(lua: &Lua, format: &str, bytes: &[u8], from: usize) -> mlua::Result<MultiValue> {
     let (mut values, mut reader) = (Vec::new(), FormatReader::new(format)?);
     let mut at = from.checked_sub(1).ok_or_else(|| wrong("offset must be 1 or greater"))?;

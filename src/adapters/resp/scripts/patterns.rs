@@ -1,8 +1,8 @@
 //! Patterns of Lua 5.1, with limits.
 //!
-//! The library of Lua matches them with recursion that can overflow the stack, and may take for ever. This does the same by the
-//! rules of its manual (section 5.4.1), but gives up on patterns that are too complex. `prelude.lua` builds `find`, `match`,
-//! `gmatch` and `gsub` on it.
+//! Lua's own matcher uses recursion that can overflow the stack, and may run forever. This one follows the same
+//! rules (Lua manual, section 5.4.1), but rejects patterns that are too complex. `prelude.lua` builds `find`,
+//! `match`, `gmatch` and `gsub` on it.
 
 use mlua::{Lua, LuaString, MultiValue, Value};
 
@@ -13,18 +13,18 @@ const MAX_DEPTH: usize = 200;
 
 const MAX_CAPTURES: usize = 32;
 
-/// One step can read the whole pattern. So the time is checked after the steps that could have read this much of it, and after
-/// [`CHECKED_STEPS`] at the latest.
+/// The longest pattern. One step can read the whole pattern, so the time is checked once the steps could have
+/// read this many bytes, and at least every [`CHECKED_STEPS`] steps.
 const MAX_PATTERN_BYTES: usize = 1 << 20;
 const CHECKED_STEPS: usize = 100;
 
-/// A part of the text that the pattern has in parentheses.
+/// The part of the text that matches a parenthesized part of the pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Capture {
-    /// It begins here, and its end is not known yet.
+    /// A capture that starts at this offset and has not ended yet.
     Open(usize),
     Text(usize, usize),
-    /// `()`: a place.
+    /// A position capture: `()`.
     Place(usize),
 }
 
@@ -58,7 +58,7 @@ impl Matcher<'_> {
         self.pattern.get(place).copied()
     }
 
-    /// The end of the match of the pattern from `p` on with the text from `s` on.
+    /// Matches the pattern from offset `p` against the text from offset `s`. Returns the end of the match.
     fn matches(&mut self, s: usize, p: usize) -> Matched {
         if self.depth >= MAX_DEPTH {
             return wrong("pattern too complex");
@@ -163,7 +163,7 @@ impl Matcher<'_> {
         }
     }
 
-    /// `%bxy`: from an `x` to the `y` that belongs to it.
+    /// `%bxy`: matches from an `x` to its balancing `y`.
     fn balanced(&mut self, s: usize, p: usize) -> Matched {
         let (Some(opening), Some(closing)) = (self.at(p), self.at(p + 1)) else {
             return wrong("unbalanced pattern");
@@ -187,7 +187,7 @@ impl Matcher<'_> {
         Ok(None)
     }
 
-    /// As many as possible.
+    /// Matches a greedy repetition (`*` or `+`): as many characters as possible.
     fn longest(&mut self, s: usize, p: usize, end: usize) -> Matched {
         let mut count = 0;
         while self.matches_one(s + count, p, end) {
@@ -202,7 +202,7 @@ impl Matcher<'_> {
         Ok(None)
     }
 
-    /// As few as possible.
+    /// Matches a lazy repetition (`-`): as few characters as possible.
     fn shortest(&mut self, mut s: usize, p: usize, end: usize) -> Matched {
         loop {
             if let Some(found) = self.matches(s, end + 1)? {
@@ -215,7 +215,7 @@ impl Matcher<'_> {
         }
     }
 
-    /// The place behind the class at `p`: a character, `%a`, or a set.
+    /// Returns the offset after the class at `p`, which is a character, an escape such as `%a`, or a set.
     fn class_end(&self, p: usize) -> mlua::Result<usize> {
         match self.at(p) {
             Some(b'%') if self.at(p + 1).is_none() => wrong("malformed pattern (ends with '%')"),
@@ -296,9 +296,9 @@ fn is_in_class(byte: u8, class: u8) -> bool {
     is_in != class.is_ascii_uppercase()
 }
 
-/// The first match from a place on, which counts from 1: where it begins and ends, and what it has captured. `nil` if there is
-/// none. `^` at the beginning binds the match to that place, unless `is_free` is set.
-pub(super) fn search(
+/// Finds the first match from the 1-based position `from`. Returns its start, end and captures, or `nil`.
+/// A leading `^` anchors the match at `from`, unless `is_free` is set.
+pub(crate) fn search(
     lua: &Lua,
     (text, pattern, from, is_free): (LuaString, LuaString, usize, bool),
 ) -> mlua::Result<MultiValue> {
@@ -332,9 +332,9 @@ pub(super) fn search(
     Ok(std::iter::once(Value::Nil).collect())
 }
 
-/// As [`search`], for a text without special characters. The library of Lua can take quadratic time for that.
+/// Like [`search`], for a plain substring. Lua's own library can take quadratic time for that.
 #[expect(clippy::unnecessary_wraps, reason = "all functions for Lua return a result")]
-pub(super) fn search_text(
+pub(crate) fn search_text(
     _: &Lua,
     (text, wanted, from): (LuaString, LuaString, usize),
 ) -> mlua::Result<MultiValue> {
@@ -355,7 +355,7 @@ fn number(number: usize) -> Value {
 mod tests {
     use super::*;
 
-    /// `from-to` of the first match, and what was captured.
+    /// Returns the start, end and captures of the first match, separated by spaces.
     fn found(text: &str, pattern: &str) -> Result<String, String> {
         let lua = Lua::new();
         let strings = [text, pattern].map(|text| lua.create_string(text).unwrap());
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_match_what_the_manual_says() {
+    fn patterns_match_as_in_lua_manual() {
         for (text, pattern, expected) in [
             ("hello world", "o w", "5 7"),
             ("hello", "l+", "3 4"),

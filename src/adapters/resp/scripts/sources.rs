@@ -1,21 +1,21 @@
-//! `Sources`: the texts of scripts, by their hash. Every node has them, so that any node can become the home node.
+//! `Sources`: the texts of scripts, by their hash. Every node has them, so that any node can become the primary.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-/// Scripts that clients have loaded are kept. Of those that were only run, the last ones.
-pub(super) const KEPT_SCRIPTS: usize = 500;
+/// How many scripts are cached that were only run, not loaded. Loaded scripts are always kept.
+pub(crate) const KEPT_SCRIPTS: usize = 500;
 
-/// How long all scripts that are kept may be together, in bytes. Each counts [`SCRIPT_BYTES`] more than its text.
+/// The limit on the total size of the cached scripts, in bytes. Each counts [`SCRIPT_BYTES`] more than its text.
 const KEPT_BYTES: usize = 64 << 20;
 const SCRIPT_BYTES: usize = 256;
 
 #[derive(Default)]
 pub(crate) struct Sources {
-    /// Each with whether it was loaded.
+    /// By hash: the source of each script, and whether it was added by `SCRIPT LOAD`.
     scripts: BTreeMap<String, (Bytes, bool)>,
-    /// Those that were only run, the oldest first.
+    /// The hashes of the scripts that were run but not loaded, oldest first.
     unloaded: VecDeque<String>,
     bytes: usize,
 }
@@ -29,7 +29,7 @@ impl Sources {
         self.scripts.len()
     }
 
-    /// All scripts, each with whether it was loaded.
+    /// The source of each script, and whether it was added by `SCRIPT LOAD`.
     pub(crate) fn all(&self) -> impl Iterator<Item = &(Bytes, bool)> {
         self.scripts.values()
     }

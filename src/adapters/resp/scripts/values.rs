@@ -1,9 +1,10 @@
 //! Converts replies to Lua values, and the result of a script to a reply.
 
+use lally_formats::resp::{Decoder, Header};
 use mlua::{Lua, Table, Value};
 
-use crate::adapters::resp::protocol::numbers::parse_integer;
-use crate::adapters::resp::protocol::reply::{CommandError, Reply};
+use crate::protocol::numbers::parse_integer;
+use crate::protocol::reply::{CommandError, Reply};
 
 use super::limits::{check_size, check_time};
 
@@ -15,92 +16,74 @@ const MAX_DEPTH: usize = 100;
 
 /// Whether the script has called `redis.setresp(3)`. Then it gets the replies of RESP3, and can return booleans.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct UsesResp3(pub(super) bool);
+pub(crate) struct UsesResp3(pub(crate) bool);
 
 impl UsesResp3 {
-    pub(super) fn of(lua: &Lua) -> Self {
+    pub(crate) fn of(lua: &Lua) -> Self {
         lua.app_data_ref::<Self>().map_or(Self(false), |uses| *uses)
     }
 }
 
-/// The next reply in these bytes as a Lua value, and what follows. They come from our own commands, so they are valid.
-pub(super) fn to_lua<'a>(lua: &Lua, reply: &'a [u8]) -> mlua::Result<(Value, &'a [u8])> {
-    let end = reply.iter().position(|byte| *byte == b'\r').unwrap_or(reply.len());
-    let (line, rest) = reply.split_at(end);
-    let rest = rest.get(2..).unwrap_or_default();
-    let (kind, text) = line.split_first().unwrap_or((&b'_', &[]));
-    let len =
-        || std::str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok()).unwrap_or(-1);
+/// Converts a reply to a Lua value. The reply comes from our own commands, so it is valid.
+pub(crate) fn to_lua(lua: &Lua, reply: &[u8]) -> mlua::Result<Value> {
+    next_value(lua, &mut Decoder::new(reply))
+}
+
+fn next_value(lua: &Lua, reply: &mut Decoder<'_>) -> mlua::Result<Value> {
     let field = |name: &str, value: Value| {
         let table = lua.create_table()?;
         table.raw_set(name, value)?;
-        Ok::<_, mlua::Error>(Value::Table(table))
+        Ok(Value::Table(table))
     };
-    let string = |bytes: &[u8]| Ok::<_, mlua::Error>(Value::String(lua.create_string(bytes)?));
-    let value = match kind {
-        b'+' => field("ok", string(text)?)?,
-        b'-' => field("err", string(text)?)?,
+    let string = |bytes: &[u8]| lua.create_string(bytes).map(Value::String);
+    let header = reply.header().unwrap_or(Header::Null);
+    match header {
+        Header::Simple(text) => field("ok", string(text)?),
+        Header::Error(text) => field("err", string(text)?),
         #[expect(clippy::cast_precision_loss, reason = "Lua has no other numbers")]
-        b':' => Value::Number(len() as f64),
-        b'#' => Value::Boolean(text == b"t"),
-        b',' => {
+        Header::Integer(digits) => Ok(Value::Number(parse_integer(digits).unwrap_or(-1) as f64)),
+        Header::Boolean(is_true) => Ok(Value::Boolean(is_true)),
+        Header::Double(text) => {
             let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-            field("double", Value::Number(number.unwrap_or(f64::NAN)))?
+            field("double", Value::Number(number.unwrap_or(f64::NAN)))
         }
-        b'$' | b'=' => {
-            let Ok(len) = usize::try_from(len()) else { return Ok((Value::Boolean(false), rest)) };
-            let (bytes, rest) = rest.split_at_checked(len).unwrap_or_default();
-            return Ok((string(bytes)?, rest.get(2..).unwrap_or_default()));
-        }
-        b'*' | b'~' | b'%' | b'>' => {
-            let Ok(len) = usize::try_from(len()) else { return Ok((Value::Boolean(false), rest)) };
-            return collection(lua, *kind, len, rest);
-        }
-        _ => Value::Nil,
-    };
-    Ok((value, rest))
+        Header::Bulk(len) | Header::Verbatim(len) => string(reply.string(len).unwrap_or_default()),
+        Header::Array(len) | Header::Push(len) => collection(lua, header, len, reply),
+        Header::Set(len) => field("set", collection(lua, header, len, reply)?),
+        Header::Map(len) => field("map", collection(lua, header, len, reply)?),
+        Header::Nil => Ok(Value::Boolean(false)),
+        Header::Null | Header::BigNumber(_) | Header::Invalid => Ok(Value::Nil),
+    }
 }
 
-fn collection<'a>(
+fn collection(
     lua: &Lua,
-    kind: u8,
+    header: Header<'_>,
     len: usize,
-    mut rest: &'a [u8],
-) -> mlua::Result<(Value, &'a [u8])> {
-    let table =
-        lua.create_table_with_capacity(if matches!(kind, b'*' | b'>') { len } else { 0 }, 0)?;
+    reply: &mut Decoder<'_>,
+) -> mlua::Result<Value> {
+    let is_sequence = matches!(header, Header::Array(_) | Header::Push(_));
+    let table = lua.create_table_with_capacity(if is_sequence { len } else { 0 }, 0)?;
     for place in 1..=len {
         // Strings with the same hash make Lua slow.
         if place % 16 == 0 {
             check_time(lua)?;
         }
-        let key;
-        (key, rest) = to_lua(lua, rest)?;
-        match kind {
-            b'%' => {
-                let value;
-                (value, rest) = to_lua(lua, rest)?;
-                table.raw_set(key, value)?;
-            }
-            b'~' => table.raw_set(key, true)?,
-            _ => table.raw_set(place, key)?,
+        let element = next_value(lua, reply)?;
+        match header {
+            Header::Map(_) => table.raw_set(element, next_value(lua, reply)?)?,
+            Header::Set(_) => table.raw_set(element, true)?,
+            _ => table.raw_set(place, element)?,
         }
     }
-    let name = match kind {
-        b'%' => "map",
-        b'~' => "set",
-        _ => return Ok((Value::Table(table), rest)),
-    };
-    let outer = lua.create_table()?;
-    outer.raw_set(name, table)?;
-    Ok((Value::Table(outer), rest))
+    Ok(Value::Table(table))
 }
 
-/// Why a script has an error as its result.
-pub(super) struct ResultError {
-    pub(super) error: CommandError,
+/// The error that a script ended with or returned.
+pub(crate) struct ResultError {
+    pub(crate) error: CommandError,
     /// Whether the script has exceeded a limit.
-    pub(super) is_stopped: bool,
+    pub(crate) is_stopped: bool,
 }
 
 impl From<CommandError> for ResultError {
@@ -116,7 +99,7 @@ impl From<mlua::Error> for ResultError {
 }
 
 /// Writes the result of a script.
-pub(super) struct ResultWriter<'a> {
+pub(crate) struct ResultWriter<'a> {
     lua: &'a Lua,
     reply: &'a mut Reply,
     /// Where the result begins in the reply.
@@ -125,12 +108,12 @@ pub(super) struct ResultWriter<'a> {
 }
 
 impl<'a> ResultWriter<'a> {
-    pub(super) fn new(lua: &'a Lua, reply: &'a mut Reply) -> Self {
+    pub(crate) fn new(lua: &'a Lua, reply: &'a mut Reply) -> Self {
         Self { lua, begun: reply.bytes.len(), reply, resp3: UsesResp3::of(lua) }
     }
 
     /// Writes a value that is inside of `depth` tables.
-    pub(super) fn write(&mut self, value: &Value, depth: usize) -> Result<(), ResultError> {
+    pub(crate) fn write(&mut self, value: &Value, depth: usize) -> Result<(), ResultError> {
         let (reply, is_resp3) = (&mut *self.reply, self.resp3.0);
         if depth > MAX_DEPTH {
             return Err(CommandError::new("ERR reached lua stack limit").into());
@@ -201,7 +184,7 @@ impl<'a> ResultWriter<'a> {
         elements().try_for_each(|element| self.write_element(&element, depth + 1))
     }
 
-    /// An error within an array is one of its elements.
+    /// Writes an array element. An error inside an array becomes an element of that array.
     fn write_element(&mut self, element: &Value, depth: usize) -> Result<(), ResultError> {
         let begun = self.reply.bytes.len();
         match self.write(element, depth) {
@@ -215,8 +198,8 @@ impl<'a> ResultWriter<'a> {
     }
 }
 
-/// As `%.17g` writes it.
-pub(super) fn number_text(number: f64) -> String {
+/// Formats a number like `%.17g` in C.
+pub(crate) fn number_text(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < 1e17 {
         return format!("{number:.0}");
     }
@@ -232,14 +215,14 @@ pub(super) fn number_text(number: f64) -> String {
     format!("{number:.places$}").trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// The text of an error or a status.
-pub(super) fn shortened(text: &mlua::LuaString) -> String {
+/// Converts the Lua string of an error or a status to text, truncated to `ERROR_BYTES`.
+pub(crate) fn shortened(text: &mlua::LuaString) -> String {
     let bytes = text.as_bytes();
     String::from_utf8_lossy(bytes.get(..ERROR_BYTES).unwrap_or(&bytes)).into_owned()
 }
 
-/// Errors of Lua have a stack trace behind their first line.
-pub(super) fn one_line(text: &str) -> String {
+/// Returns the first line of a Lua error, without the stack trace that follows it.
+pub(crate) fn one_line(text: &str) -> String {
     let text = text.strip_prefix("runtime error: ").unwrap_or(text);
     text.lines().next().unwrap_or_default().chars().take(ERROR_BYTES).collect()
 }

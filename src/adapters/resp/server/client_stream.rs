@@ -1,7 +1,7 @@
-//! `ClientStream`: the bytes that a client sends and receives, and the memory for those that wait.
+//! `ClientStream`: a client's socket, with its input buffer and the accounting of that memory.
 //!
-//! Many clients write a whole pipeline before they read a reply. If the node stopped reading until its replies were taken,
-//! each side would wait for the other. So it reads ahead, up to a limit. Redis keeps the replies instead, without a limit.
+//! Many clients write a whole pipeline before they read a reply. If the node stopped reading until its replies
+//! were read, the two would deadlock. So it reads ahead, up to a limit. Redis buffers replies instead, unbounded.
 
 use std::future::poll_fn;
 use std::io;
@@ -9,28 +9,27 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
+use lally_clients::admission::{BodyMemory, ReservedMemory};
+use lally_clients::errors::ApiError;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
-use crate::adapters::clients::admission::{BodyMemory, ReservedMemory};
-use crate::adapters::clients::errors::ApiError;
 
 /// How much space is added for the next read.
 const READ_BYTES: usize = 16 * 1_024;
 
 /// Input up to this length does not count towards `max_pending_bytes`.
-pub(super) const UNCOUNTED_BYTES: usize = 64 * 1_024;
+pub(crate) const UNCOUNTED_BYTES: usize = 64 * 1_024;
 
-/// A buffer that has held more input counts with that length, until most of the input is gone. Then it is replaced.
+/// A buffer that grew beyond this size counts with its peak size. It is replaced once most of its input is gone.
 const MAX_REUSED_BYTES: usize = 2 << 20;
 
-pub(super) struct ClientStream<'a, S> {
+pub(crate) struct ClientStream<'a, S> {
     stream: S,
-    /// What has arrived and was not carried out yet.
-    pub(super) input: BytesMut,
-    /// The memory of the client's transaction, subscriptions and watched keys. It counts like input.
-    pub(super) state_bytes: usize,
+    /// Input that has been received but not yet executed.
+    pub(crate) input: BytesMut,
+    /// The memory of the client's transaction, subscriptions and watched keys. It is counted as input.
+    pub(crate) state_bytes: usize,
     /// How many bytes have arrived since this was last reset.
-    pub(super) received_bytes: usize,
+    pub(crate) received_bytes: usize,
     /// The longest input that this buffer has held.
     peak_bytes: usize,
     memory: BodyMemory<'a>,
@@ -38,13 +37,13 @@ pub(super) struct ClientStream<'a, S> {
 }
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> ClientStream<'a, S> {
-    pub(super) fn new(stream: S, memory: BodyMemory<'a>) -> Self {
-        let (input, reserved) = (BytesMut::new(), memory.take_nothing());
+    pub(crate) fn new(stream: S, memory: BodyMemory<'a>) -> Self {
+        let (input, reserved) = (BytesMut::new(), memory.empty_reservation());
         Self { stream, input, state_bytes: 0, received_bytes: 0, peak_bytes: 0, memory, reserved }
     }
 
     /// Counts the input towards the limit for all clients. Fails if that is exceeded.
-    pub(super) fn count_input(&mut self) -> Result<(), ApiError> {
+    pub(crate) fn count_input(&mut self) -> Result<(), ApiError> {
         self.peak_bytes = self.peak_bytes.max(self.input.len());
         let is_large = self.peak_bytes > MAX_REUSED_BYTES;
         let bytes = self.state_bytes + if is_large { self.peak_bytes } else { self.input.len() };
@@ -52,14 +51,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> ClientStream<'a, S> {
     }
 
     /// Frees a large buffer if little of it is used.
-    pub(super) fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         if self.peak_bytes > MAX_REUSED_BYTES && self.input.len() < MAX_REUSED_BYTES / 2 {
             (self.input, self.peak_bytes) = (BytesMut::from(&*self.input), 0);
         }
     }
 
-    /// Waits for more input. Returns `false` if the client sends no more. Cancel safe.
-    pub(super) async fn read(&mut self) -> io::Result<bool> {
+    /// Waits for more input. Returns `false` at the end of the stream. Cancel safe.
+    pub(crate) async fn read(&mut self) -> io::Result<bool> {
         // An empty buffer is used again from its beginning, which is still in the processor's cache.
         let is_reused = self.input.is_empty() && self.input.try_reclaim(READ_BYTES);
         if !is_reused && self.input.capacity() - self.input.len() < READ_BYTES / 4 {
@@ -70,17 +69,17 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> ClientStream<'a, S> {
         Ok(bytes > 0)
     }
 
-    /// Reads until the client has closed the connection, or until there is no room for more than `max_bytes` of input. Cancel
-    /// safe.
-    pub(super) async fn read_ahead(&mut self, max_bytes: usize) {
+    /// Reads until the client closes the connection, the input reaches `max_bytes`, or the memory for all clients
+    /// is exhausted. Cancel safe.
+    pub(crate) async fn read_ahead(&mut self, max_bytes: usize) {
         while self.count_input().is_ok()
             && self.input.len() < max_bytes
             && matches!(self.read().await, Ok(true))
         {}
     }
 
-    /// Sends all of this. While the client does not take it, up to `max_ahead` bytes of input are read.
-    pub(super) async fn send(&mut self, mut bytes: &[u8], max_ahead: usize) -> io::Result<()> {
+    /// Sends all of `bytes`. While the write is blocked, reads up to `max_ahead` bytes of input.
+    pub(crate) async fn send(&mut self, mut bytes: &[u8], max_ahead: usize) -> io::Result<()> {
         poll_fn(|context| {
             let sent = self.poll_send(context, &mut bytes);
             if sent.is_pending() {
@@ -101,19 +100,17 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> ClientStream<'a, S> {
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
-    pub(super) async fn shutdown(&mut self) -> io::Result<()> {
+    pub(crate) async fn shutdown(&mut self) -> io::Result<()> {
         self.stream.shutdown().await
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
-
     use tokio::time::timeout;
-
-    use super::*;
 
     const MIB: usize = 1 << 20;
 
@@ -132,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reading_ahead_ends_at_the_limit_of_the_client_or_at_that_of_all_clients() {
+    async fn read_ahead_stops_at_client_limit_or_global_limit() {
         assert_eq!(read_ahead(2 * MIB, 8 * MIB).await, (2, 2));
         assert_eq!(read_ahead(8 * MIB, MIB + MIB / 2).await, (1, 1));
         assert_eq!(read_ahead(0, 8 * MIB).await, (0, 0));

@@ -1,7 +1,7 @@
-//! `Connection`: reads commands, has them carried out, and sends the replies.
+//! `Connection`: reads commands, executes them, and sends the replies.
 //!
-//! Everything that has arrived is handled before something is sent. So a client that sends many commands at once gets their
-//! replies at once, and those on the data go through the log together.
+//! All received commands are handled before anything is sent. So a client that pipelines commands gets the replies
+//! together, and its data commands go through the log together.
 
 use std::future::pending;
 use std::io;
@@ -12,35 +12,39 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_util::TryStreamExt;
+use lally_clients::admission::BodyMemory;
+use lally_clients::reply_budget::UNCOUNTED_BYTES;
+use lally_domain::MAX_VALUE_BYTES;
+use lally_ports::{ChangeWaiter, yield_to_ready_tasks};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::adapters::clients::admission::BodyMemory;
-use crate::adapters::clients::reply_budget::UNCOUNTED_BYTES;
-use crate::adapters::resp::commands::batch::Batch;
-use crate::adapters::resp::commands::command::{Command, Flags, check_arity};
-use crate::adapters::resp::protocol::parser::{Argument, Limits, Parsed, Parser};
-use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::MAX_VALUE_BYTES;
-use crate::ports::{ChangeWaiter, yield_to_ready_tasks};
+use crate::execution::batch::Batch;
+use crate::protocol::parser::{Argument, Limits, Parsed, Parser};
+use crate::protocol::reply::CommandError;
+use crate::pubsub::messages::Kind;
+use crate::pubsub::subscriptions::REPLY_FLUSH_BYTES;
+use crate::session::blocking::{End, UNBLOCKED, awaited_keys, blocking_timeout, with_last};
+use crate::session::session::{Flow, ReplyMode, Session};
+use crate::table::command::{Command, SessionCall, check_arity};
+use crate::table::flags::Flags;
 
 use super::client_stream::ClientStream;
-use super::messages::Kind;
-use super::session::{Flow, NO_PENDING_BYTES, Queued, ReplyMode, SENT_BYTES, Session};
-use super::waiting::{End, UNBLOCKED, blocking_timeout, with_last};
+use super::clients::Unblock;
+use super::services::NO_PENDING_BYTES;
 
-/// How many commands are carried out together. No further one is added once they have this many bytes.
-pub(super) const MAX_COMMANDS: usize = 1_000;
+/// The most commands that are executed together. `MAX_COMMAND_BYTES` also limits their total size.
+pub(crate) const MAX_COMMANDS: usize = 1_000;
 const MAX_COMMAND_BYTES: usize = 1 << 20;
 
-/// After commands of this length, other clients go first. So a long pipeline does not hold them up.
+/// The connection yields after this many bytes of commands, so that a long pipeline does not delay other clients.
 const YIELD_AFTER_BYTES: usize = 64 * 1_024;
 
 /// The maximum number of arguments of a command.
 const MAX_ARGUMENTS: usize = 4 << 20;
 
-/// Puts the words of a line with quotes into a buffer of their own. Returns it, and their places.
+/// Copies the words of a quoted inline command into a new buffer. Returns the buffer and their ranges.
 fn own_buffer(words: &[Vec<u8>]) -> (Bytes, Vec<Argument>) {
     let mut end = 0;
     let place = |word: &Vec<u8>| {
@@ -57,7 +61,7 @@ fn is_about_channels(parsed: &Parsed, buffer: &[u8]) -> bool {
 }
 
 /// Serves a client until it or the node closes the connection.
-pub(super) async fn serve_connection(
+pub(crate) async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     session: Session,
 ) -> io::Result<()> {
@@ -90,18 +94,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 if self.session.check_token() == Flow::Close {
                     return self.end().await;
                 }
-                // Even if the client never stops sending.
+                // Deliver messages even if the client never stops sending.
                 self.session.take_messages();
                 let buffer = self.stream.input.split_to(end).freeze();
                 self.parser = Parser::default();
-                if self.carry_out(received, &buffer).await? == Flow::Close {
+                if self.execute_commands(received, &buffer).await? == Flow::Close {
                     return self.end().await;
                 }
             }
             self.stream.input.advance(self.parser.take_skipped());
             self.stream.shrink();
             self.stream.state_bytes = self.session.state_bytes();
-            // Also if the client never stops sending. Below, the limit is enforced.
+            // Count the input even if the client never stops sending. The limit is enforced below.
             self.stream.count_input().ok();
             if let Some(error) = wrong {
                 self.session.reply.error(&error);
@@ -111,7 +115,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 since_yield = 0;
                 yield_to_ready_tasks().await;
             }
-            if has_received && self.session.reply.len() <= SENT_BYTES {
+            if has_received && self.session.reply.len() <= REPLY_FLUSH_BYTES {
                 continue;
             }
             let known = self.stream.input.len();
@@ -119,7 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             if has_received || self.stream.input.len() > known {
                 continue;
             }
-            // Clients of a pool notice that, and connect to another node.
+            // Close idle connections when shutting down. Pooled clients notice, and connect to another node.
             let is_winding_down = self.session.services.metrics.connections.open.is_closed();
             if is_winding_down && !self.has_partial_command() {
                 return self.end().await;
@@ -152,26 +156,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         if self.parser.is_within_command() && self.parser.refuse(error.clone()) {
             return Flow::Continue;
         }
-        if let Some(queued) = self.session.queued.as_mut().filter(|queued| queued.bytes > 0) {
-            *queued = Queued { has_failed: true, ..Queued::default() };
+        if self.session.transaction.drop_commands() {
             return Flow::Continue;
         }
         self.session.reply.error(&error);
         Flow::Close
     }
 
-    /// How much the client may send ahead of the replies that it has taken. One client cannot use up the memory for all.
+    /// How many bytes of input may be read ahead of unread replies. Keeps one client from using all the memory.
     fn max_ahead(&self) -> usize {
         let is_known = self.session.client.is_some();
         if is_known { self.session.services.options.max_pending_bytes() / 4 } else { 0 }
     }
 
-    /// The complete commands in the buffer, the place behind them, and what is wrong with the next one.
+    /// Parses the complete commands in the buffer. Returns them, their end offset, and any protocol error after them.
     fn take_complete(&mut self) -> (Vec<Parsed>, usize, Option<CommandError>) {
         let limits = if self.session.client.is_some() {
             Limits { arguments: MAX_ARGUMENTS, argument_bytes: MAX_VALUE_BYTES, is_known: true }
         } else {
-            Limits::UNKNOWN_CLIENT
+            Limits::UNAUTHENTICATED_CLIENT
         };
         let (mut received, mut end) = (Vec::new(), 0);
         while received.len() < MAX_COMMANDS && end < MAX_COMMAND_BYTES {
@@ -183,7 +186,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 Ok(None) => break,
                 Err(error) => return (received, end, Some(error.to_string().into())),
             }
-            // What follows may only be understood after a token was shown.
+            // Parse one command at a time until the client has authenticated.
             if self.session.client.is_none() {
                 break;
             }
@@ -191,8 +194,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         (received, end, None)
     }
 
-    /// Carries commands out in their order. Those on the data that follow each other are carried out together.
-    async fn carry_out(&mut self, received: Vec<Parsed>, buffer: &Bytes) -> io::Result<Flow> {
+    /// Executes commands in order. Consecutive data commands run as one batch.
+    async fn execute_commands(
+        &mut self,
+        received: Vec<Parsed>,
+        buffer: &Bytes,
+    ) -> io::Result<Flow> {
         let mut batch: Option<Batch> = None;
         let mut received = received.into_iter().peekable();
         while let Some(parsed) = received.next() {
@@ -217,8 +224,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 continue;
             };
             let command = Command::find(name);
-            self.session.follows_subscription = self.session.precedes_subscription;
-            self.session.precedes_subscription = command.is_some_and(Command::is_about_channels)
+            let subscriptions = &mut self.session.subscriptions;
+            subscriptions.follows_change = subscriptions.precedes_change;
+            subscriptions.precedes_change = command.is_some_and(Command::is_about_channels)
                 && received.peek().is_some_and(|next| is_about_channels(next, buffer));
             if let Some(command) = command
                 && self.session.services.shared.has_subscribers(Kind::Monitor)
@@ -244,35 +252,39 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 self.send().await?;
             }
             let slices = slices(buffer, &arguments);
-            if is_from_a_web_page(name) {
+            if looks_like_http(name) {
                 let client = &self.session.info.addr;
                 tracing::warn!(%client, "HTTP request on the Redis port; connection closed");
                 self.session.reply.truncate(0);
                 return Ok(Flow::Close);
             }
             if command.is_some_and(|command| command.has(Flags::BLOCKS)) {
-                // The replies to the commands before do not wait.
+                // Send the earlier replies before blocking.
                 self.send().await?;
             }
             let begun = self.session.reply.bytes.len();
-            let blocks = command
-                .filter(|command| command.has(Flags::BLOCKS) && self.session.queued.is_none());
+            let blocks = command.filter(|command| {
+                command.has(Flags::BLOCKS) && !self.session.transaction.is_open()
+            });
             let max_ahead = self.max_ahead();
             let flow = match blocks.filter(|_| self.session.client.is_some()) {
                 Some(command) => self.block(command, &slices).await?,
-                None if command.is_some_and(|command| command.name == "wait") => tokio::select! {
-                    biased;
-                    flow = self.session.handle(&slices) => flow,
-                    () = self.stream.read_ahead(max_ahead) => Flow::Close,
-                },
+                None if command.is_some_and(|command| command.is(SessionCall::Wait)) => {
+                    tokio::select! {
+                        biased;
+                        flow = self.session.handle(&slices) => flow,
+                        () = self.stream.read_ahead(max_ahead) => Flow::Close,
+                    }
+                }
                 None => self.session.handle(&slices).await,
             };
             self.send_download().await?;
-            if let Some(tracking) = &mut self.session.tracking {
-                tracking.has_exception &=
-                    self.session.queued.is_some() || command.is_some_and(|it| it.name == "client");
+            if !self.session.transaction.is_open()
+                && !command.is_some_and(|it| it.is(SessionCall::Client))
+            {
+                self.session.tracking.end_exception();
             }
-            // What a channel sends always arrives.
+            // Subscription replies are sent whatever the reply mode.
             if !command.is_some_and(Command::is_about_channels) {
                 self.apply_reply_mode(begun);
             }
@@ -284,7 +296,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         self.run(batch).await
     }
 
-    /// Removes the reply that begins at this place, if the client does not want it.
+    /// Applies `CLIENT REPLY`: drops the reply at offset `begun` if the client has turned replies off.
     fn apply_reply_mode(&mut self, begun: usize) {
         match self.session.reply_mode {
             ReplyMode::On => {}
@@ -297,7 +309,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
     }
 
-    /// Carries out commands on the data. Those that may wait are first tried together with the others.
+    /// Executes a batch of data commands. Blocking commands are first tried together with the others.
     async fn run(&mut self, mut next: Option<Batch>) -> io::Result<Flow> {
         let mut was_tried = false;
         while let Some(mut batch) = next.filter(|batch| !batch.commands.is_empty()) {
@@ -310,7 +322,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 }
                 continue;
             };
-            // The replies to the commands before do not wait.
+            // Send the earlier replies before blocking.
             self.send().await?;
             let flow =
                 self.block(command, &arguments.iter().map(|it| &**it).collect::<Vec<_>>()).await?;
@@ -328,7 +340,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Ok(Flow::Continue)
     }
 
-    /// Carries out a command that may have to wait until another client adds something.
+    /// Executes a blocking command. If it finds nothing, waits for another client's write and retries.
     async fn block(&mut self, command: &'static Command, arguments: &[&[u8]]) -> io::Result<Flow> {
         let timeout = match timeout_of(command, arguments) {
             Ok(timeout) => timeout,
@@ -345,7 +357,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             last = self.session.reply.take_retry().unwrap_or(last);
             let has_found =
                 !self.session.reply.is_nothing_from(0) || timeout == Some(Duration::ZERO);
-            if has_found && !self.session.is_subscribed() {
+            if has_found && !self.session.subscriptions.is_subscribed() {
                 return Ok(flow);
             }
             let reply = Bytes::from(std::mem::take(&mut self.session.reply.bytes));
@@ -357,7 +369,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 return Ok(flow);
             }
             let (changes, _blocked) = place.get_or_insert_with(|| {
-                let keys = self.session.awaited_keys(command, &with_last(arguments, &last));
+                let keys = awaited_keys(
+                    self.session.info.id,
+                    self.session.db,
+                    command,
+                    &with_last(arguments, &last),
+                );
                 (self.session.services.api.wait_for_change(keys), self.session.info.block())
             });
             match self.wait_for(changes.as_mut(), deadline).await? {
@@ -366,15 +383,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     continue;
                 }
                 End::Changed | End::Closed => return Ok(Flow::Close),
-                End::TimedOut => self.session.reply.append(reply),
-                End::Unblocked => self.session.fail_waiting(command, &UNBLOCKED),
+                End::TimedOut | End::Unblocked(Unblock::Timeout) => {
+                    self.session.reply.append(reply);
+                }
+                End::Unblocked(Unblock::Error) => self.session.fail_waiting(command, &UNBLOCKED),
             }
             return Ok(Flow::Continue);
         }
     }
 
-    /// Passes messages on meanwhile. If the client sends too much, nobody could notice any more that it has gone. So then it
-    /// counts as gone.
+    /// Waits for a key change, the deadline or an unblock, and forwards messages meanwhile. A client that fills the
+    /// read-ahead buffer counts as disconnected, because a real disconnect could no longer be detected.
     async fn wait_for(
         &mut self,
         changes: &mut dyn ChangeWaiter,
@@ -382,15 +401,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     ) -> io::Result<End> {
         let (max_ahead, gets_messages) = (self.max_ahead(), self.session.gets_messages());
         loop {
-            // In this order: a client that has gone must not take an element.
+            // The order matters: a disconnected client must not pop an element.
             let message = tokio::select! {
                 biased;
                 () = &mut self.killed => return Ok(End::Closed),
                 () = self.stream.read_ahead(max_ahead) => return Ok(End::Closed),
-                end = self.session.info.unblocked() => return Ok(end),
+                mode = self.session.info.unblocked() => return Ok(End::Unblocked(mode)),
                 () = changes.next() => return Ok(End::Changed),
                 () = reached(deadline) => return Ok(End::TimedOut),
-                Some(message) = self.session.inbox.1.recv(), if gets_messages => message,
+                Some(message) = self.session.subscriptions.receive(), if gets_messages => message,
             };
             if self.session.add_message(&message) == Flow::Close {
                 return Ok(End::Closed);
@@ -405,7 +424,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let is_subscribed = self.session.is_listening();
         self.session.reply.count_memory();
         let timeout = self.session.write_timeout;
-        let at_once = if timeout.is_some() { SENT_BYTES } else { usize::MAX };
+        let at_once = if timeout.is_some() { REPLY_FLUSH_BYTES } else { usize::MAX };
         for piece in self.session.reply.pieces().flat_map(|piece| piece.chunks(at_once)) {
             let sent = &self.session.services.shared.stats.output_bytes;
             sent.fetch_add(piece.len() as u64, Ordering::Relaxed);
@@ -414,7 +433,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 biased;
                 sent = self.stream.send(piece, max_ahead) => sent?,
                 () = reached(deadline) => return Err(io::ErrorKind::TimedOut.into()),
-                // Its messages must not stay in memory.
+                // Abort, so that the messages of a killed subscriber do not stay in memory.
                 () = self.session.info.kill.cancelled(), if is_subscribed => {
                     return Err(io::ErrorKind::ConnectionAborted.into());
                 }
@@ -426,8 +445,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     /// Sends the file that `SYNC` has begun, if there is one.
     async fn send_download(&mut self) -> io::Result<()> {
-        let Some(pieces) = self.session.download.pieces.take() else { return Ok(()) };
-        let mut pieces = pieces.into_inner();
+        let Some(mut pieces) = self.session.download.take_pieces() else { return Ok(()) };
         while let Some(piece) = pieces.try_next().await? {
             self.session.reply.append(piece);
             self.send().await?;
@@ -444,7 +462,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Waits for more commands, or for messages to pass on. Returns `false` when the connection ends.
     async fn read(&mut self) -> io::Result<bool> {
         let options = &self.session.services.options;
-        // Whoever has begun a command, or has to show a token, must go on.
+        // Time out partial commands and unauthenticated clients.
         let limit = if self.has_partial_command() {
             Some(options.body_read_timeout())
         } else if self.session.client.is_none() {
@@ -465,7 +483,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 Ok(is_open)
             }
             () = &mut self.killed => Ok(false),
-            Some(message) = self.session.inbox.1.recv(), if gets_messages => {
+            Some(message) = self.session.subscriptions.receive(), if gets_messages => {
                 Ok(self.session.add_message(&message) == Flow::Continue)
             }
             () = reached(deadline) => Ok(false),
@@ -474,7 +492,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 }
 
 /// How long a blocking command may wait.
-pub(super) fn timeout_of(
+pub(crate) fn timeout_of(
     command: &Command,
     arguments: &[&[u8]],
 ) -> Result<Option<Duration>, CommandError> {
@@ -493,7 +511,8 @@ fn slices<'a>(buffer: &'a Bytes, arguments: &[Argument]) -> Vec<&'a [u8]> {
     arguments.iter().map(|place| buffer.get(place.clone()).unwrap_or_default()).collect()
 }
 
-/// Browsers send a request for a page of an attacker to any port. The first words of its lines are no commands.
-fn is_from_a_web_page(name: &[u8]) -> bool {
+/// Whether a command name is really the start of an HTTP line. A malicious page can make a browser send an HTTP
+/// request to any port.
+fn looks_like_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }

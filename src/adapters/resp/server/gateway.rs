@@ -1,4 +1,4 @@
-//! `Gateway`: sessions without a connection, for clients of HTTP.
+//! `Gateway`: runs Redis commands for HTTP clients, in sessions without a connection.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -8,41 +8,43 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, unfold};
+use lally_clients::access::AuthorizedClient;
+use lally_clients::errors::ApiError;
+use lally_clients::redis_gateway::{CommandHelp, Published, RedisGateway};
+use lally_clients::stats::activity::NodeActivity;
+use lally_clients::stats::history::{History, Sample};
+use lally_domain::{Access, NodeId, NodeState};
+use lally_ports::{PeerStatus, yield_to_ready_tasks};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::adapters::clients::access::AuthorizedClient;
-use crate::adapters::clients::activity::NodeActivity;
-use crate::adapters::clients::errors::ApiError;
-use crate::adapters::clients::history::{History, Sample};
-use crate::adapters::clients::redis_gateway::{CommandHelp, Published, RedisGateway};
-use crate::adapters::resp::commands::command::{Command, Flags, Run, SessionCall};
-use crate::adapters::resp::commands::context::is;
-use crate::adapters::resp::commands::permissions::check_access;
-use crate::adapters::resp::commands::subcommands::described;
-use crate::adapters::resp::commands::table::COMMANDS;
-use crate::adapters::resp::protocol::replies::Replies;
-use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::adapters::resp::protocol::texts::{decode_texts, encode_texts};
-use crate::domain::{Access, MemberState, NodeId};
-use crate::ports::{MemberStatus, yield_to_ready_tasks};
+use crate::cluster::address::{ADDRESS, Address};
+use crate::execution::context::is;
+use crate::protocol::replies::Replies;
+use crate::protocol::reply::{CommandError, Reply};
+use crate::protocol::texts::{decode_texts, encode_texts};
+use crate::pubsub::messages::{Delivery, Kind, Message};
+use crate::session::session::Session;
+use crate::table::command::{Command, Run, SessionCall};
+use crate::table::flags::Flags;
+use crate::table::permissions::check_access;
+use crate::table::subcommands::described;
+use crate::table::table::COMMANDS;
 
-use super::address::{ADDRESS, Address};
 use super::connection::{MAX_COMMANDS, timeout_of};
-use super::messages::{Delivery, Kind, Message};
-use super::session::{Services, Session};
+use super::services::Services;
 
-/// Questions for other nodes. The answers are in the format of postcard.
+/// The names of requests to other nodes. The responses are encoded with postcard.
 const ACTIVITY: &[u8] = b"activity";
 const HISTORY: &[u8] = b"history";
 
-/// The limits for all commands of a request.
+/// The limit on the total size of the replies to one HTTP request.
 const MAX_REPLY_BYTES: usize = 8 << 20;
 const MAX_TIME: Duration = Duration::from_secs(10);
 
-/// So short a reply is never dropped. So the client learns what its writes did.
+/// Replies up to this size are never dropped, so the client always learns the result of its writes.
 const SHORT_REPLY_BYTES: usize = 256;
 
 const TOO_LONG: CommandError = CommandError::new(
@@ -54,7 +56,7 @@ const NO_ROOM: CommandError = CommandError::new(
 const TOO_SLOW: CommandError =
     CommandError::new("ERR the request has taken 10 s; this command may or may not have run");
 
-pub(super) struct Gateway {
+pub(crate) struct Gateway {
     services: Arc<Services>,
     /// Ends the subscriptions.
     close: CancellationToken,
@@ -62,37 +64,38 @@ pub(super) struct Gateway {
     addresses: Mutex<Addresses>,
 }
 
-/// A member keeps its address until it restarts. So the members are only asked when they have changed.
+/// Caches the Redis addresses of the nodes. A node keeps its address until it restarts, so they are only
+/// requested again when the membership changes.
 #[derive(Default)]
 struct Addresses {
     known: BTreeMap<NodeId, String>,
-    /// The members that were alive when all answered, with their generations.
+    /// The nodes that were alive when all last responded, with their generations.
     asked: Option<Vec<(NodeId, u64)>>,
 }
 
-/// The commands of one request.
+/// Executes the commands of one HTTP request, and collects their replies.
 struct Pipeline {
     session: Session,
     replies: Reply,
     count: usize,
-    /// By how many bytes the long replies may grow in JSON.
+    /// How many bytes JSON escaping may add to the long replies.
     escapes: usize,
 }
 
 impl Gateway {
-    /// Makes it known to the HTTP server and to the other nodes, until it is dropped.
-    pub(super) fn start(services: &Arc<Services>, close: CancellationToken) -> Arc<Self> {
+    /// Creates the gateway. It serves the HTTP server and the other nodes until it is dropped.
+    pub(crate) fn start(services: &Arc<Services>, close: CancellationToken) -> Arc<Self> {
         let (history, addresses) = Default::default();
         let this = Arc::new(Self { services: Arc::clone(services), close, history, addresses });
         let weak = Arc::downgrade(&this);
         services.options.set_redis_gateway(weak.clone());
-        let answer = move |question: &Bytes| weak.upgrade()?.answer(question);
+        let answer = move |request: &Bytes| weak.upgrade()?.answer(request);
         services.shared.figures.get_or_init(|| Box::new(answer));
         this
     }
 
-    /// Never returns.
-    pub(super) async fn keep_recording(&self) {
+    /// Records the metrics history. Never returns.
+    pub(crate) async fn keep_recording(&self) {
         self.history.keep_recording(&self.services.metrics, self.services.api.as_ref()).await;
     }
 
@@ -105,9 +108,9 @@ impl Gateway {
         session
     }
 
-    fn answer(&self, question: &Bytes) -> Option<Bytes> {
+    fn answer(&self, request: &Bytes) -> Option<Bytes> {
         let Services { metrics, api, shared, .. } = &*self.services;
-        let answer = match decode_texts(question).as_slice() {
+        let answer = match decode_texts(request).as_slice() {
             [kind] if kind == ACTIVITY => {
                 let mut activity = metrics.activity(api.stats().lookups);
                 for client in shared.clients.all() {
@@ -125,10 +128,10 @@ impl Gateway {
         answer.ok().map(Bytes::from)
     }
 
-    /// Asks all members, also this one.
-    async fn gather<T: DeserializeOwned>(&self, question: Bytes) -> Vec<T> {
-        let mut answers = self.services.api.ask_all(question.clone()).await;
-        answers.extend(self.answer(&question));
+    /// Sends a request to all nodes, including this one, and decodes the responses.
+    async fn gather<T: DeserializeOwned>(&self, request: Bytes) -> Vec<T> {
+        let mut answers = self.services.api.ask_all(request.clone()).await;
+        answers.extend(self.answer(&request));
         answers.iter().filter_map(|it| postcard::from_bytes(it).ok()).collect()
     }
 }
@@ -167,9 +170,11 @@ impl RedisGateway for Gateway {
         }
         Ok(Box::pin(unfold(session, |mut session| async move {
             loop {
-                let delivery =
-                    session.info.kill.run_until_cancelled(session.inbox.1.recv()).await??;
-                session.inbox.0.note_taken(&delivery);
+                let delivery = session
+                    .info
+                    .kill
+                    .run_until_cancelled(session.subscriptions.receive())
+                    .await??;
                 if let Delivery::Message(pattern, message) = delivery
                     && message.is_for(&session.access())
                 {
@@ -184,8 +189,8 @@ impl RedisGateway for Gateway {
         let mut all = Vec::new();
         for command in COMMANDS {
             let own = ("", command.arguments, command.summary);
-            for (subcommand, arguments, summary) in [own].into_iter().chain(described(command.name))
-            {
+            let subcommands = described(command.name).map(|it| (it.name, it.arguments, it.summary));
+            for (subcommand, arguments, summary) in [own].into_iter().chain(subcommands) {
                 let name = format!("{} {subcommand}", command.name).trim_end().to_owned();
                 let words: Vec<_> = name.split(' ').map(str::as_bytes).collect();
                 if alternative(command, &words).is_none() {
@@ -200,19 +205,18 @@ impl RedisGateway for Gateway {
 
     async fn addresses(&self) -> BTreeMap<NodeId, String> {
         let Services { api, shared, .. } = &*self.services;
-        let members = api.cluster().members;
-        let alive = members.iter().filter(|it| it.state == MemberState::Alive);
-        let alive: Vec<_> = alive.map(|it| (it.id(), it.member.generation)).collect();
+        let members = api.cluster().nodes;
+        let alive = members.iter().filter(|it| it.state == NodeState::Alive);
+        let alive: Vec<_> = alive.map(|it| (it.id(), it.node.generation)).collect();
         if self.addresses.lock().asked.as_ref() != Some(&alive) {
             let answers = api.ask_all(encode_texts(&[ADDRESS])).await;
             let Addresses { known, asked } = &mut *self.addresses.lock();
-            // Answers without an address do not say whose they are.
-            let is_settled = |it: &MemberStatus| {
-                !matches!(it.state, MemberState::Joining | MemberState::Suspect)
-            };
+            // A response without an address does not identify its sender.
+            let is_settled =
+                |it: &PeerStatus| !matches!(it.state, NodeState::Joining | NodeState::Suspect);
             *asked =
                 (answers.len() == alive.len() && members.iter().all(is_settled)).then_some(alive);
-            let is_kept = |it: &MemberStatus| asked.is_none() || it.state != MemberState::Alive;
+            let is_kept = |it: &PeerStatus| asked.is_none() || it.state != NodeState::Alive;
             known.retain(|id, _| members.iter().any(|it| it.id() == *id && is_kept(it)));
             let others = answers.iter().filter_map(|it| Address::decode(it));
             for Address { node, host, port } in others.chain(shared.address.get().cloned()) {
@@ -229,13 +233,13 @@ impl RedisGateway for Gateway {
     }
 
     async fn history(&self, since_ms: i64) -> Vec<Sample> {
-        let question = encode_texts(&[HISTORY, &since_ms.to_be_bytes()]);
-        self.gather::<Vec<Sample>>(question).await.into_iter().flatten().collect()
+        let request = encode_texts(&[HISTORY, &since_ms.to_be_bytes()]);
+        self.gather::<Vec<Sample>>(request).await.into_iter().flatten().collect()
     }
 }
 
 impl Pipeline {
-    /// Runs the commands in their order. Those on the data that follow each other run together.
+    /// Executes the commands in order. Consecutive data commands run as one batch.
     async fn run(&mut self, mut commands: &[Vec<&[u8]>]) {
         while let Some(first) = commands.first() {
             let mut together = Vec::new();
@@ -260,7 +264,8 @@ impl Pipeline {
         }
     }
 
-    /// A blocking command is tried once. If it waited, it could take an element for a client that has gone.
+    /// Executes one command outside a batch. A blocking command is only tried once. If it blocked, it could pop an
+    /// element for a client that has disconnected.
     async fn run_alone(&mut self, arguments: &[&[u8]]) {
         if let Some(command) = command_of(arguments) {
             let refused = alternative(command, arguments)
@@ -283,7 +288,7 @@ impl Pipeline {
         }
     }
 
-    /// Keeps the new replies, as far as they fit. Then other clients go first.
+    /// Collects the new replies, and replaces those that do not fit with errors. Then yields to other clients.
     async fn collect(&mut self) {
         for reply in Replies(self.session.reply.take().into()) {
             let is_long = reply.len() > SHORT_REPLY_BYTES;
@@ -312,7 +317,8 @@ fn command_of(arguments: &[&[u8]]) -> Option<&'static Command> {
     Command::find(arguments.first()?)
 }
 
-/// What to do instead, if a command changes the token or the protocol, or does not have exactly one reply.
+/// Returns what to use instead of a command that HTTP cannot run, because it changes the token or the protocol,
+/// or does not have exactly one reply.
 fn alternative(command: &Command, arguments: &[&[u8]]) -> Option<&'static str> {
     use SessionCall::{
         Auth, Client, Hello, Monitor, Quit, ReplConf, Reset, Subscribe, Sync, Unsubscribe,
@@ -320,7 +326,7 @@ fn alternative(command: &Command, arguments: &[&[u8]]) -> Option<&'static str> {
     let Run::Session(call) = command.run else { return None };
     let changes_replies = |word: &&[u8]| is(word, "REPLY") || is(word, "TRACKING");
     match call {
-        Subscribe | Unsubscribe => Some("use GET /subscribe"),
+        Subscribe(_) | Unsubscribe(_) => Some("use GET /subscribe"),
         Auth => Some("send the token in the Authorization header"),
         Sync | ReplConf => Some("use POST /export"),
         Client if !arguments.get(1).is_some_and(changes_replies) => None,

@@ -1,33 +1,11 @@
-//! Connections: accepting them, their state, and the commands that concern them or the node.
+//! Accepts connections, reads from them and writes to them. Also has the state that all connections share.
 
-mod address;
-mod census;
-pub(crate) mod client_calls;
-mod client_stream;
-mod clients;
-mod cluster_port;
-mod config;
-mod connection;
-mod gateway;
-mod info;
-mod inspection;
-mod listings;
-pub(crate) mod messages;
-pub(crate) mod monitor;
-pub(crate) mod programs;
-pub(crate) mod sentinel;
+pub(crate) mod client_stream;
+pub(crate) mod clients;
+pub(crate) mod connection;
+pub(crate) mod executor;
+pub(crate) mod gateway;
 pub(crate) mod server;
-mod session;
-mod session_calls;
+pub(crate) mod services;
 pub(crate) mod shared;
-mod slot_map;
-mod split;
-mod split_rounds;
-mod stats;
-mod subscriptions;
-mod sync;
-mod trackers;
-mod tracking;
-mod tracking_calls;
 pub(crate) mod unix_socket;
-mod waiting;

@@ -6,7 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
 use futures_util::future::{Either, OptionFuture};
+use lally_clients::access::AccessControl;
+use lally_clients::options::{ClientOptions, LiveOptions};
+use lally_clients::outgoing::{Outgoing, Socket};
+use lally_clients::shutdown::Shutdown;
+use lally_ports::{Authenticator, ClientApi};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
@@ -14,16 +20,13 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_util::task::TaskTracker;
 
-use crate::adapters::clients::access::AccessControl;
-use crate::adapters::clients::options::{ClientOptions, LiveOptions};
-use crate::adapters::clients::outgoing::{Outgoing, Socket};
-use crate::adapters::clients::shutdown::Shutdown;
-use crate::ports::{Authenticator, ClientApi};
+use crate::cluster::sentinel::keep_announcing;
+use crate::session::session::Session;
 
 use super::connection::serve_connection;
+use super::executor::RedisExecutor;
 use super::gateway::Gateway;
-use super::programs::RedisPrograms;
-use super::session::{Services, Session};
+use super::services::Services;
 use super::unix_socket::UnixSocket;
 
 /// The pause after an error of the listener, such as too many open files.
@@ -33,7 +36,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub struct Listeners {
     /// The port for clients of a single server.
     pub tcp: Option<TcpListener>,
-    /// The port for clients of Redis Cluster. It has to be [advertised](RedisPrograms::advertise_cluster_port).
+    /// The port for Redis Cluster clients. It must be [advertised](RedisExecutor::advertise_cluster_port).
     pub cluster: Option<TcpListener>,
     /// The Unix socket.
     pub unix: Option<UnixSocket>,
@@ -47,7 +50,8 @@ pub struct RedisSecurity {
 }
 
 impl RedisSecurity {
-    /// Clients need a token if there is an authenticator. With a configuration for TLS, plain connections are refused.
+    /// Clients need a token if there is an authenticator.
+    /// With a TLS configuration, plaintext connections are rejected.
     pub fn new(
         authenticator: Option<Arc<dyn Authenticator>>,
         tls: Option<Arc<ArcSwap<ServerConfig>>>,
@@ -56,19 +60,33 @@ impl RedisSecurity {
     }
 }
 
-/// Serves clients of Redis on these listeners until [`Shutdown::stop`]. Then new connections are refused, and open ones are closed
-/// after the commands that have arrived, for at most [`ClientOptions::drain`](crate::adapters::http::ClientOptions::drain).
+/// Serves Redis clients on these listeners until [`Shutdown::stop`]. Then it rejects new connections, and closes
+/// open ones once their received commands are done. It waits for at most
+/// [`ClientOptions::drain`](lally_http::ClientOptions::drain).
 ///
 /// It also runs the Redis commands of an HTTP server with the same `options`, even without listeners.
 ///
-/// `programs` must be those that the node runs. Cancel safety: dropping the future closes the listener and every connection.
+/// `executor` must be the instance that the node uses. Cancel safety: dropping the future closes the listener and
+/// every connection.
 ///
 /// # Errors
 /// If the listener does not work.
-pub async fn serve(
+pub fn serve(
     listeners: Listeners,
     api: Arc<dyn ClientApi>,
-    programs: RedisPrograms,
+    executor: RedisExecutor,
+    options: LiveOptions,
+    security: RedisSecurity,
+    shutdown: Shutdown,
+) -> BoxFuture<'static, io::Result<()>> {
+    // Boxed, or the server would be compiled in the crate of the caller, without optimization.
+    Box::pin(run(listeners, api, executor, options, security, shutdown))
+}
+
+async fn run(
+    listeners: Listeners,
+    api: Arc<dyn ClientApi>,
+    executor: RedisExecutor,
     options: LiveOptions,
     security: RedisSecurity,
     shutdown: Shutdown,
@@ -77,14 +95,14 @@ pub async fn serve(
     let port = tcp.as_ref().map(TcpListener::local_addr).transpose()?.map_or(0, |it| it.port());
     let tcp = tcp.map(tokio::net::TcpListener::from_std).transpose()?;
     let cluster = cluster.map(tokio::net::TcpListener::from_std).transpose()?;
-    programs.0.cluster_port.api.get_or_init(|| Arc::downgrade(&api));
+    executor.0.cluster_port.api.get_or_init(|| Arc::downgrade(&api));
     let metrics = options.metrics(&shutdown);
-    metrics.commands.get_or_init(|| Arc::clone(&programs.0.stats.commands));
+    metrics.commands.get_or_init(|| Arc::clone(&executor.0.stats.commands));
     let outgoing = Outgoing::new(options.initial().batch_responses);
     let _sending = outgoing.start();
     let services = Arc::new(Services {
         api,
-        shared: programs.0,
+        shared: executor.0,
         options,
         metrics,
         access: security.access,
@@ -139,7 +157,7 @@ pub async fn serve(
     tokio::select! {
         () = accepting => {}
         () = services.shared.keep_reporting(services.api.as_ref()) => {}
-        () = services.keep_announcing() => {}
+        () = keep_announcing(&services) => {}
         () = &mut forwarding => {}
         () = gateway.keep_recording() => {}
         () = services.shared.stats.keep_sampling(services.api.as_ref()) => {}
@@ -149,25 +167,25 @@ pub async fn serve(
     shutdown.close.run_until_cancelled(forwarding).await;
     connections.close();
     timeout(services.options.initial().drain, connections.wait()).await.ok();
-    // Its subscribers move to other nodes.
+    // Report that this node's subscribers are gone. They reconnect to other nodes.
     services.shared.report_subscriptions(services.api.as_ref(), false).await;
     Ok(())
 }
 
-/// Serves one client over any stream, such as a pipe in memory. Everything is allowed, and there are no limits for all clients
-/// together. Cancel safety: dropping the future closes the connection.
+/// Serves one client over any stream, such as an in-memory pipe. Everything is allowed, and no limits are shared
+/// with other clients. Cancel safety: dropping the future closes the connection.
 ///
 /// # Errors
 /// If the stream does not work.
 pub async fn serve_stream(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     api: Arc<dyn ClientApi>,
-    programs: RedisPrograms,
+    executor: RedisExecutor,
 ) -> io::Result<()> {
     let (options, shutdown) = (LiveOptions::from(ClientOptions::default()), Shutdown::default());
     let services = Arc::new(Services {
         api,
-        shared: programs.0,
+        shared: executor.0,
         metrics: options.metrics(&shutdown),
         options,
         access: AccessControl::default(),
@@ -180,7 +198,7 @@ pub async fn serve_stream(
     serve_connection(stream, Session::new(services, info)).await
 }
 
-/// Serves one client.
+/// Serves one TCP client, with TLS if it is configured.
 async fn serve_client(
     stream: TcpStream,
     is_cluster_client: bool,
@@ -198,7 +216,7 @@ async fn serve_client(
         &shutdown.close,
     );
     let mut session = Session::new(Arc::clone(&services), info);
-    session.is_cluster_client = is_cluster_client;
+    session.routing.is_cluster_client = is_cluster_client;
     let socket = Socket::new(stream, outgoing);
     let Some(tls) = tls else { return serve_connection(socket, session).await };
     let handshake = TlsAcceptor::from(tls.load_full()).accept(socket);
@@ -206,7 +224,7 @@ async fn serve_client(
     serve_connection(stream, session).await
 }
 
-/// Serves one client of the Unix socket. That never has TLS.
+/// Serves one client of the Unix socket, which never uses TLS.
 async fn serve_local_client(
     stream: UnixStream,
     services: Arc<Services>,

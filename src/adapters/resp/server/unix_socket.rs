@@ -10,8 +10,8 @@ use tokio::net::UnixListener;
 /// A listening socket. Its file is removed when this is dropped.
 #[derive(Debug)]
 pub struct UnixSocket {
-    pub(super) listener: UnixListener,
-    pub(super) path: PathBuf,
+    pub(crate) listener: UnixListener,
+    pub(crate) path: PathBuf,
 }
 
 impl UnixSocket {

@@ -1,4 +1,4 @@
-//! `BenchArgs`: the arguments of the command.
+//! `BenchArgs`: the arguments of `lally bench`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -6,10 +6,10 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
+use lally_config::parse_duration;
+use lally_domain::QuorumSpec;
 
-use crate::adapters::config::parse_duration;
-use crate::app::cli::remote::{Login, address};
-use crate::domain::QuorumSpec;
+use crate::remote::{Login, address};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -148,21 +148,21 @@ impl FromStr for Distribution {
     }
 }
 
-/// The shares of the calls. Their sum is not 0.
+/// The relative weights of the request types. Their sum is not 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mix {
-    /// `/get`.
+    /// The weight of `/get`.
     pub(crate) get: u16,
-    /// `/add`.
+    /// The weight of `/add`.
     pub(crate) add: u16,
-    /// `/remove`.
+    /// The weight of `/remove`.
     pub(crate) remove: u16,
-    /// `/increment`.
+    /// The weight of `/increment`.
     pub(crate) increment: u16,
 }
 
 impl Mix {
-    /// The sum of the shares.
+    /// The sum of the weights.
     pub(crate) fn sum(self) -> u32 {
         [self.get, self.add, self.remove, self.increment].map(u32::from).iter().sum()
     }
@@ -212,7 +212,7 @@ mod tests {
     use clap::FromArgMatches;
 
     impl BenchArgs {
-        /// The plan for these arguments.
+        /// Parses these command line arguments.
         pub(crate) fn parse(args: &[&str]) -> Result<Self, String> {
             let command = Self::augment_args(clap::Command::new("bench").no_binary_name(true));
             let matches = command.try_get_matches_from(args).map_err(|error| error.to_string())?;
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_given_has_a_default() {
+    fn omitted_options_have_defaults() {
         let plan = BenchArgs::parse(&[]).unwrap();
         assert_eq!(plan.extent(), Extent::Time(Duration::from_secs(10)));
         assert_eq!((plan.connections, plan.keys, plan.value_bytes), (64, 10_000, 100));
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_is_taken() {
+    fn given_options_are_parsed() {
         let plan = BenchArgs::parse(&[
             "--addr",
             "a:1",
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_refused_with_what_is_expected() {
+    fn invalid_arguments_are_rejected_with_explanation() {
         for (args, said) in [
             (["--mix", "get"], "get=80,add=20"),
             (["--mix", "put=1"], "get=80,add=20"),

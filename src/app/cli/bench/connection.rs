@@ -6,14 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Method, Request, StatusCode, header};
+use lally_http::{HttpClient, Remote};
+use lally_ports::OpKind;
 use tokio::time::timeout;
-
-use crate::adapters::http::{HttpClient, Remote};
-use crate::ports::OpKind;
 
 use super::redis::RedisClient;
 
-/// Longer than a node takes for any request.
+/// How long to wait for a response. It is longer than a node takes for any request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,7 +22,7 @@ pub(crate) enum RequestOutcome {
     Success,
     /// Fewer nodes than required took part.
     Partial,
-    /// The code of a refusal, or what went wrong with the connection.
+    /// The error code of the response, or a description of the connection failure.
     Error(String),
 }
 
@@ -59,23 +58,23 @@ impl BenchConnection {
         Self { remote, speaks_redis, open }
     }
 
-    /// Whether it broke, or was never made.
+    /// Whether the connection has failed, or was never established.
     pub(crate) const fn is_broken(&self) -> bool {
         self.open.is_none()
     }
 
     /// Sends a request and waits for its result. Not cancel safe: if the future is dropped, the connection
     /// must not be used again.
-    pub(crate) async fn ask(&mut self, call: OpKind, body: Bytes) -> RequestOutcome {
-        let asked = timeout(RESPONSE_TIMEOUT, self.try_ask(call, body)).await;
+    pub(crate) async fn send(&mut self, call: OpKind, body: Bytes) -> RequestOutcome {
+        let sent = timeout(RESPONSE_TIMEOUT, self.try_send(call, body)).await;
         let late = || Err(io::Error::new(io::ErrorKind::TimedOut, "no response within 15 s"));
-        asked.unwrap_or_else(|_| late()).unwrap_or_else(|error| {
+        sent.unwrap_or_else(|_| late()).unwrap_or_else(|error| {
             self.open = None;
             RequestOutcome::Error(format!("{}: {error}", self.remote.addr()))
         })
     }
 
-    async fn try_ask(&mut self, call: OpKind, body: Bytes) -> io::Result<RequestOutcome> {
+    async fn try_send(&mut self, call: OpKind, body: Bytes) -> io::Result<RequestOutcome> {
         let open = match self.open.take() {
             Some(Open::Http(open)) if open.is_closed() => None,
             open => open,
@@ -86,7 +85,7 @@ impl BenchConnection {
         };
         let open = match self.open.insert(open) {
             Open::Http(open) => open,
-            Open::Redis(open) => return open.ask(&body).await,
+            Open::Redis(open) => return open.send(&body).await,
         };
         let method = if call == OpKind::Remove { Method::DELETE } else { Method::POST };
         let request = Request::builder()
@@ -121,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_is_what_the_body_says() {
+    fn outcome_is_parsed_from_response_body() {
         for (status, body, expected) in [
             (200, r#"{"status":"success","key":"k"}"#, RequestOutcome::Success),
             (200, r#"{ "status" : "success" }"#, RequestOutcome::Success),

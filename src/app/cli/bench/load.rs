@@ -1,4 +1,4 @@
-//! Keeps all connections busy until the goal is reached, and on time if there is a rate.
+//! Generates the load: keeps all connections busy until the goal is reached, at a fixed rate if one is set.
 //!
 //! With a rate, requests are numbered, and the n-th is due n intervals after the start. A free connection
 //! takes the next number, waits until it is due, and sends the request. If no connection was free when a
@@ -13,12 +13,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lally_http::Remote;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until};
 
-use crate::adapters::http::Remote;
-use crate::app::cli::command_error::interrupted;
+use crate::command_error::interrupted;
 
 use super::args::{BenchArgs, Extent};
 use super::connection::{BenchConnection, RequestOutcome};
@@ -28,10 +28,10 @@ use super::workload::Workload;
 /// How often progress is reported, and the length of a step in the series.
 const STEP: Duration = Duration::from_secs(1);
 
-/// How long to wait after a connection broke.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// How long to wait before reconnecting after a connection failed.
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
-/// What the load is for.
+/// The phase of a benchmark, and when it ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Goal {
     /// Write every key, as fast as possible.
@@ -54,10 +54,10 @@ impl Goal {
 
 #[derive(Debug)]
 pub(crate) struct Measured {
-    /// The time that rates are computed from. Later answers do not change them.
+    /// The duration that rates are computed from. Later responses do not extend it.
     pub(crate) took: Duration,
     pub(crate) tally: Tally,
-    pub(crate) series: Vec<Step>,
+    pub(crate) series: Vec<Interval>,
     /// Requests that were due or in flight, and not answered.
     pub(crate) unanswered: u64,
     pub(crate) is_interrupted: bool,
@@ -65,8 +65,8 @@ pub(crate) struct Measured {
 
 /// One second of the measurement, or the rest at its end.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Step {
-    /// When it ended.
+pub(crate) struct Interval {
+    /// When this step ended, counted from the start.
     pub(crate) at: Duration,
     pub(crate) per_second: f64,
     pub(crate) errors: u64,
@@ -74,7 +74,7 @@ pub(crate) struct Step {
     pub(crate) p99_us: u64,
 }
 
-/// Applies the load of the plan until the goal is reached or an interrupt comes.
+/// Generates the load of `plan` until the goal is reached or the user interrupts.
 pub(crate) async fn apply(plan: &BenchArgs, nodes: &[Remote], goal: Goal) -> Measured {
     let plan = Arc::new(plan.clone());
     let value = Workload::value(&plan);
@@ -132,7 +132,7 @@ impl Measured {
         let (median_us, p99_us) = (times.value_at_quantile(0.5), times.value_at_quantile(0.99));
         // The rest of a second is too short to be representative.
         if passed >= STEP / 2 || self.series.is_empty() {
-            self.series.push(Step { at, per_second, errors, median_us, p99_us });
+            self.series.push(Interval { at, per_second, errors, median_us, p99_us });
             let seconds = at.as_secs_f64();
             let p99 = Duration::from_micros(p99_us);
             // If the terminal is gone, the load continues.
@@ -194,7 +194,7 @@ impl Pace {
         self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).ok()
     }
 
-    /// The number of requests that were due by then or, without a rate, that were taken.
+    /// The number of requests that were due by `now`. Without a rate, the number that connections have started.
     fn begun(&self, now: Duration) -> u64 {
         let taken = self.next.load(Ordering::Relaxed);
         let Some(every) = self.every else { return taken };
@@ -223,12 +223,12 @@ async fn drive(pace: Arc<Pace>, mut connection: BenchConnection, mut workload: W
         // If the connection was free in time, only its own timer is late, which is not
         // the node's fault.
         let from = due.filter(|due| *due < free).unwrap_or_else(Instant::now);
-        let reply = connection.ask(call, body).await;
+        let reply = connection.send(call, body).await;
         let took = from.elapsed();
         let is_error = matches!(reply, RequestOutcome::Error(_));
         pace.counted.lock().record(call, reply, took);
         if is_error && connection.is_broken() {
-            sleep(AGAIN_AFTER).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 }
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_ends_what_is_sent_and_a_number_what_is_asked() {
+    fn load_stops_at_duration_or_request_count() {
         let time = Goal::Measure(Extent::Time(100 * MS));
         for every in [None, Some(10 * MS)] {
             let pace = pace(time, every);
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_due_is_counted_whether_it_was_sent_or_not() {
+    fn due_requests_are_counted_even_if_not_sent() {
         let time = pace(Goal::Measure(Extent::Time(100 * MS)), Some(10 * MS));
         time.next.store(4, Ordering::Relaxed);
         assert_eq!((time.begun(50 * MS), time.begun(200 * MS)), (5, 10));

@@ -9,7 +9,7 @@ use super::workload::CALLS;
 
 const SIZE: (u32, u32) = (900, 700);
 
-/// One for each call.
+/// The line colors, one for each request type.
 const COLORS: [RGBColor; 4] =
     [RGBColor(31, 119, 180), RGBColor(214, 39, 40), RGBColor(120, 120, 120), RGBColor(44, 160, 44)];
 
@@ -123,11 +123,11 @@ fn percentile(nines: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::app::cli::bench::report::tests::{measured, plan};
-    use crate::app::cli::bench::tally::Tally;
+    use crate::bench::report::tests::{measured, plan};
+    use crate::bench::tally::Tally;
 
     #[test]
-    fn a_plot_names_what_it_shows() {
+    fn plot_has_titles_and_labels() {
         let svg = svg(&plan(), &measured()).unwrap();
         assert!(svg.starts_with("<svg") && svg.trim_end().ends_with("</svg>"));
         for text in ["99.9 %", "get", "add", "Requests per second", "get=50,add=50"] {
@@ -142,8 +142,8 @@ mod tests {
         let mut measured = Measured { tally, series: Vec::new(), ..measured() };
         let took = std::time::Duration::from_micros(1);
         measured.tally.record(
-            crate::ports::OpKind::Get,
-            crate::app::cli::bench::connection::RequestOutcome::Success,
+            lally_ports::OpKind::Get,
+            crate::bench::connection::RequestOutcome::Success,
             took,
         );
         svg(&plan(), &measured).unwrap();

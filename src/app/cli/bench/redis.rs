@@ -3,13 +3,13 @@
 use std::io::{self, ErrorKind};
 
 use bytes::Bytes;
+use lally_formats::resp::Header;
+use lally_http::{Remote, RemoteStream};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-
-use crate::adapters::http::{Remote, RemoteStream};
 
 use super::connection::RequestOutcome;
 
-/// The bytes of a command.
+/// Encodes a command in the Redis protocol.
 pub(crate) fn encode(arguments: &[&str]) -> Bytes {
     let strings = arguments.iter().map(|text| format!("${}\r\n{text}\r\n", text.len()));
     format!("*{}\r\n{}", arguments.len(), strings.collect::<String>()).into()
@@ -19,12 +19,12 @@ pub(crate) fn encode(arguments: &[&str]) -> Bytes {
 pub(crate) struct RedisClient(BufReader<RemoteStream>);
 
 impl RedisClient {
-    /// Connects, and shows the token if there is one.
+    /// Connects, and authenticates if there is a token.
     pub(crate) async fn connect(remote: &Remote) -> io::Result<Self> {
         let mut client = Self(BufReader::new(remote.open().await?));
         if let Some(token) = remote.token() {
             let token = String::from_utf8_lossy(token);
-            if let RequestOutcome::Error(error) = client.ask(&encode(&["AUTH", &token])).await? {
+            if let RequestOutcome::Error(error) = client.send(&encode(&["AUTH", &token])).await? {
                 return Err(io::Error::other(error));
             }
         }
@@ -32,17 +32,18 @@ impl RedisClient {
     }
 
     /// Sends a command and waits for its reply: a line, or a string with its length before it. Not cancel safe.
-    pub(crate) async fn ask(&mut self, command: &[u8]) -> io::Result<RequestOutcome> {
+    pub(crate) async fn send(&mut self, command: &[u8]) -> io::Result<RequestOutcome> {
         self.0.get_mut().write_all(command).await?;
         let mut line = String::new();
         self.0.read_line(&mut line).await?;
-        let Some(kind) = line.chars().next() else { return Err(ErrorKind::UnexpectedEof.into()) };
-        let rest = line[1..].trim_end();
-        match kind {
-            '-' if rest.starts_with("NOREPLICAS") => Ok(RequestOutcome::Partial),
-            '-' => Ok(RequestOutcome::Error(rest.to_owned())),
-            '$' if rest != "-1" => {
-                let len: u64 = rest.parse().map_err(io::Error::other)?;
+        if line.is_empty() {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        match Header::parse(line.trim_end().as_bytes()) {
+            Header::Error(text) if text.starts_with(b"NOREPLICAS") => Ok(RequestOutcome::Partial),
+            Header::Error(text) => Ok(RequestOutcome::Error(String::from_utf8_lossy(text).into())),
+            Header::Bulk(len) => {
+                let len = len as u64;
                 let mut string = Vec::new();
                 let read = (&mut self.0).take(len + 2).read_to_end(&mut string).await?;
                 let is_whole = read as u64 == len + 2;
@@ -52,7 +53,7 @@ impl RedisClient {
                     Err(ErrorKind::UnexpectedEof.into())
                 }
             }
-            '+' | ':' | '$' => Ok(RequestOutcome::Success),
+            Header::Simple(_) | Header::Integer(_) | Header::Nil => Ok(RequestOutcome::Success),
             _ => Err(io::Error::other("not a reply of a Redis server")),
         }
     }

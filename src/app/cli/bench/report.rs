@@ -1,4 +1,4 @@
-//! Formats the result for people and for programs.
+//! Formats the result of a benchmark as text and as JSON.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -85,7 +85,7 @@ fn write_row(
     writeln!(out, "{:>10}", shown(times.max()))
 }
 
-/// Formats microseconds for people.
+/// Formats microseconds as milliseconds or seconds.
 fn shown(micros: u64) -> String {
     let time = Duration::from_micros(micros);
     if micros < 1_000_000 {
@@ -151,25 +151,25 @@ pub(crate) fn json(plan: &BenchArgs, measured: &Measured) -> Value {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::app::cli::bench::connection::RequestOutcome;
-    use crate::app::cli::bench::load::Step;
-    use crate::app::cli::bench::tally::Tally;
-    use crate::ports::OpKind;
+    use crate::bench::connection::RequestOutcome;
+    use crate::bench::load::Interval;
+    use crate::bench::tally::Tally;
+    use lally_ports::OpKind;
 
     /// A plan with the defaults.
-    pub(in crate::app::cli::bench) fn plan() -> BenchArgs {
+    pub(crate) fn plan() -> BenchArgs {
         BenchArgs::parse(&["--addr", "db:1"]).unwrap()
     }
 
     /// A thousand reads of 1 to 1,000 ms, a write and a refusal, in ten seconds.
-    pub(in crate::app::cli::bench) fn measured() -> Measured {
+    pub(crate) fn measured() -> Measured {
         let mut tally = Tally::new();
         for ms in 1..=1_000 {
             tally.record(OpKind::Get, RequestOutcome::Success, Duration::from_millis(ms));
         }
         tally.record(OpKind::Add, RequestOutcome::Partial, Duration::from_micros(250));
         tally.record(OpKind::Add, RequestOutcome::Error("503 overloaded".into()), Duration::ZERO);
-        let step = |seconds| Step {
+        let step = |seconds| Interval {
             at: Duration::from_secs(seconds),
             per_second: 100.0,
             errors: 0,
@@ -204,7 +204,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_was_not_measured_is_said() {
+    fn report_mentions_unanswered_requests_and_interruption() {
         let measured = Measured { unanswered: 7, is_interrupted: true, ..measured() };
         let said = text(&BenchArgs { rate: Some(5), ..plan() }, &measured);
         for part in ["5 requests/s", "7 requests were due but not answered", "Interrupted"] {
@@ -213,7 +213,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn programs_get_everything_in_microseconds() {
+    fn json_report_has_times_in_microseconds() {
         let json = json(&plan(), &measured());
         assert_eq!(json["calls"]["all"]["requests"], 1_001);
         let p99 = json["calls"]["get"]["p99_us"].as_u64().unwrap();

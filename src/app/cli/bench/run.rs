@@ -3,16 +3,16 @@
 use std::io::Write;
 use std::path::Path;
 
-use crate::adapters::config::ConfigInputs;
-use crate::app::cli::command_error::CommandError;
-use crate::app::daemon::errors::RunError;
+use lally_config::ConfigInputs;
+use lally_daemon::RunError;
+
+use crate::command_error::CommandError;
 
 use super::args::BenchArgs;
 use super::load::{Goal, Measured, apply};
 use super::{plot, report};
 
-/// Carries out the plan and reports the result. An interrupt ends it. What was measured until
-/// then is still reported.
+/// Runs the benchmark and reports the result. After an interrupt, it reports what was measured so far.
 pub(crate) async fn bench(
     mut plan: BenchArgs,
     inputs: &ConfigInputs,
@@ -24,18 +24,18 @@ pub(crate) async fn bench(
     plan.addrs = nodes.iter().map(|node| node.addr().to_owned()).collect();
     if plan.fill {
         let filled = apply(&plan, &nodes, Goal::Fill).await;
-        if filled.tally.answered() < plan.keys {
+        if filled.tally.responses() < plan.keys {
             return Err(no_results_error("cannot write all keys", &filled));
         }
     }
     if !plan.warmup.is_zero() {
         let warm = apply(&plan, &nodes, Goal::Warmup(plan.warmup)).await;
-        if warm.is_interrupted || warm.tally.answered() == 0 {
+        if warm.is_interrupted || warm.tally.responses() == 0 {
             return Err(no_results_error("nothing was measured", &warm));
         }
     }
     let measured = apply(&plan, &nodes, Goal::Measure(plan.extent())).await;
-    if measured.tally.answered() == 0 {
+    if measured.tally.responses() == 0 {
         return Err(no_results_error("nothing was measured", &measured));
     }
     let json = || format!("{}\n", report::json(&plan, &measured));

@@ -4,18 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-
-use crate::ports::OpKind;
+use lally_ports::OpKind;
 
 use super::connection::RequestOutcome;
 
-/// The maximum number of errors that are counted separately.
-const KINDS: usize = 20;
+/// The most distinct errors that are counted separately.
+const MAX_ERROR_KINDS: usize = 20;
 
-/// Significant digits of times.
+/// The number of significant digits in the latency histograms.
 const DIGITS: u8 = 3;
 
-/// Counts, and times in microseconds. Failed requests have no time.
+/// Request counts and latency histograms, in microseconds. Failed requests have no latency.
 #[derive(Debug)]
 pub(crate) struct Tally {
     times: [Histogram<u64>; OpKind::ALL.len()],
@@ -68,8 +67,8 @@ impl Tally {
         all
     }
 
-    /// Requests that were carried out, fully or partially.
-    pub(crate) fn answered(&self) -> u64 {
+    /// The number of requests that succeeded, fully or partially.
+    pub(crate) fn responses(&self) -> u64 {
         self.times.iter().map(Histogram::len).sum()
     }
 
@@ -78,11 +77,11 @@ impl Tally {
     }
 
     pub(crate) fn all_ended(&self) -> u64 {
-        self.answered() + self.failed()
+        self.responses() + self.failed()
     }
 
     fn count_error(&mut self, error: String, times: u64) {
-        let is_known = self.errors.contains_key(&error) || self.errors.len() < KINDS;
+        let is_known = self.errors.contains_key(&error) || self.errors.len() < MAX_ERROR_KINDS;
         let kind = if is_known { error } else { "others".to_owned() };
         *self.errors.entry(kind).or_default() += times;
     }
@@ -117,7 +116,7 @@ mod tests {
         let mut sum = Tally::new();
         sum.add(&tally);
         sum.add(&tally);
-        assert_eq!((sum.answered(), sum.partial, sum.failed()), (202, 2, 2));
+        assert_eq!((sum.responses(), sum.partial, sum.failed()), (202, 2, 2));
         assert_eq!(sum.errors.get("503 overloaded"), Some(&2));
         let median = sum.of(OpKind::Add).value_at_quantile(0.5);
         assert!(median.abs_diff(50_000) < 100, "{median}");
@@ -125,11 +124,11 @@ mod tests {
     }
 
     #[test]
-    fn no_more_kinds_of_errors_are_kept_than_somebody_reads() {
+    fn distinct_error_kinds_are_limited() {
         let mut tally = Tally::new();
         for n in 0..1_000 {
             tally.record(OpKind::Get, RequestOutcome::Error(format!("error {n}")), MS);
         }
-        assert_eq!((tally.errors.len(), tally.failed()), (KINDS + 1, 1_000));
+        assert_eq!((tally.errors.len(), tally.failed()), (MAX_ERROR_KINDS + 1, 1_000));
     }
 }

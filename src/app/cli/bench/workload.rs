@@ -4,13 +4,12 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lally_domain::QuorumSpec;
+use lally_ports::OpKind;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution as _, Zipf};
-
-use crate::domain::QuorumSpec;
-use crate::ports::OpKind;
 
 use super::args::{BenchArgs, Distribution};
 use super::redis::encode;
@@ -63,7 +62,7 @@ impl Workload {
         (call, self.body(call, key))
     }
 
-    /// A write of this key.
+    /// Builds the request that writes this key in the fill phase.
     pub(crate) fn fill(&self, key: u64) -> (OpKind, Bytes) {
         (OpKind::Add, self.body(OpKind::Add, key))
     }
@@ -85,7 +84,7 @@ impl Workload {
         if self.plan.redis.is_empty() { self.json(call, key) } else { self.command(call, key) }
     }
 
-    /// A command of Redis.
+    /// Builds a request as a Redis command.
     fn command(&self, call: OpKind, key: u64) -> Bytes {
         let (counter, key) = (format!("bench-counter-{key}"), format!("bench-{key}"));
         let ttl = self.plan.ttl.map(|ttl| ttl.as_millis().to_string());
@@ -99,7 +98,7 @@ impl Workload {
         encode(&arguments)
     }
 
-    /// Keys and values need no escaping, because they are made of letters and digits.
+    /// Builds a request as a JSON body. Keys and values need no escaping, because they consist of letters and digits.
     fn json(&self, call: OpKind, key: u64) -> Bytes {
         let mut body = String::with_capacity(64 + self.value.len());
         let kind = if call == OpKind::Increment { "counter-" } else { "" };
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_and_connection_ask_the_same_and_others_do_not() {
+    fn requests_are_determined_by_seed_and_connection() {
         let plan_of = |seed| plan(&["--seed", seed]);
         assert_eq!(drawn(&plan_of("7"), 3), drawn(&plan_of("7"), 3));
         assert_ne!(drawn(&plan_of("7"), 3), drawn(&plan_of("7"), 4));
@@ -162,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_come_in_their_parts_with_the_fields_that_they_have() {
+    fn requests_follow_mix_and_have_expected_fields() {
         let mix = ["--mix", "get=6,add=3,remove=1", "--value-bytes", "7", "--quorum", "2"];
         let plan = plan(&[&mix[..], &["--ttl", "2s"]].concat());
         let requests = drawn(&plan, 1);
@@ -183,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn redis_gets_commands() {
+    fn redis_mode_builds_redis_commands() {
         let plan = plan(&["--redis", "a:1", "--value-bytes", "2", "--ttl", "1s"]);
         let workload = workload(&plan, 1);
         let (_, set) = workload.fill(9);
@@ -196,14 +195,14 @@ mod tests {
     }
 
     #[test]
-    fn a_named_quorum_is_a_text() {
+    fn named_quorum_is_sent_as_string() {
         let (_, body) = workload(&plan(&["--quorum", "all"]), 1).fill(9);
         let body: Json = serde_json::from_slice(&body).unwrap();
         assert_eq!((&body["key"], &body["quorum"]), (&"bench-9".into(), &"all".into()));
     }
 
     #[test]
-    fn keys_are_as_frequent_as_the_distribution_says() {
+    fn key_frequencies_follow_distribution() {
         let uniform = frequencies(&plan(&["--keys", "100"]));
         assert_eq!(uniform.len(), 100);
         assert!(uniform[0] < 150 && uniform[99] > 50, "{uniform:?}");

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
+use lally_config::parse_duration;
+use lally_ports::MAX_COPIES;
 
-use crate::adapters::config::parse_duration;
-use crate::app::cli::ask::AskedNode;
-use crate::ports::MAX_COPIES;
+use crate::requests::NodeArgs;
 
 const CODES: &str = "Exit codes: 0 success; 1 refused, not confirmed, or timed out; 2 usage; 5 node \
                      unreachable.\n\nSee also: docs/scaling.md";
@@ -22,25 +22,25 @@ Examples:
 {CODES}"))]
 pub struct LayoutArgs {
     #[command(subcommand)]
-    pub(super) action: Option<Action>,
+    pub(crate) action: Option<Action>,
     #[command(flatten)]
-    pub(super) options: Options,
+    pub(crate) options: Options,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Options {
-    /// Show the progress until nothing is left to move. Moves go on if you interrupt this.
+pub(crate) struct Options {
+    /// Show the progress until nothing is left to move. Moves continue if you interrupt this.
     #[arg(long)]
     wait: bool,
     /// How long to wait.
     #[arg(long, value_name = "D", default_value = "24h", requires = "wait", value_parser = parse_duration)]
     timeout: Duration,
     #[command(flatten)]
-    node: AskedNode,
+    node: NodeArgs,
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Action {
+pub(crate) enum Action {
     /// Shows what would move, and changes nothing.
     #[command(after_help = format!("\
 Examples:
@@ -49,24 +49,24 @@ Examples:
 
 {CODES}"))]
     Plan {
-        /// With this number of copies.
+        /// Plan for this number of copies.
         #[arg(long, value_name = "N", group = "change", value_parser = value_parser!(u8).range(1..=i64::from(MAX_COPIES)))]
         copies: Option<u8>,
-        /// Without this node.
+        /// Plan the removal of this node.
         #[arg(long, value_name = "NODE", group = "change")]
         remove: Option<String>,
-        /// With this node, which was removed.
+        /// Plan for adding this removed node back.
         #[arg(long, value_name = "NODE", group = "change")]
         add: Option<String>,
         #[command(flatten)]
-        node: AskedNode,
+        node: NodeArgs,
     },
-    /// Carries out the plan now. This ends a pause.
+    /// Executes the plan now. This also resumes paused moves.
     #[command(after_help = format!("Examples:\n  lally layout apply --wait\n\n{CODES}"))]
     Apply(Options),
     /// Sets the number of copies of each key. A cluster with `copies: all` becomes partitioned.
     #[command(after_help = format!("\
-It first shows the plan and the commands of your clients that would get CROSSSLOT, and asks.
+It first shows the plan and the commands of your clients that would get CROSSSLOT, and asks for confirmation.
 
 Examples:
   lally layout copies 3 --wait
@@ -76,16 +76,16 @@ Examples:
         /// How many nodes hold each key.
         #[arg(value_name = "N", value_parser = value_parser!(u8).range(1..=i64::from(MAX_COPIES)))]
         count: u8,
-        /// Do not ask.
+        /// Skip the confirmation prompt.
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
         options: Options,
     },
-    /// Moves all partitions away from nodes, so that you can stop them for good.
+    /// Moves all partitions away from nodes, so that you can stop them permanently.
     #[command(after_help = format!("Examples:\n  lally layout remove db-2:3000 --wait\n\n{CODES}"))]
     Remove {
-        /// Their ids or addresses, as `lally cluster` shows them.
+        /// The ids or addresses of the nodes, as `lally cluster` shows them.
         #[arg(value_name = "NODE", required = true, value_delimiter = ',')]
         names: Vec<String>,
         /// Remove all nodes except these. They need not exist yet.
@@ -94,22 +94,22 @@ Examples:
         #[command(flatten)]
         options: Options,
     },
-    /// Gives a node that was removed its share again. A new node gets its share by itself.
+    /// Assigns partitions to a removed node again. A new node gets its partitions automatically.
     #[command(after_help = format!("Examples:\n  lally layout add db-2:3000\n\n{CODES}"))]
     Add {
-        /// Its id or an address.
+        /// The id or an address of the node.
         #[arg(value_name = "NODE")]
         name: String,
         #[command(flatten)]
         options: Options,
     },
-    /// Begins no more moves, until `lally layout apply`.
+    /// Starts no new moves until `lally layout apply`.
     #[command(after_help = format!("Examples:\n  lally layout pause\n\n{CODES}"))]
-    Pause(AskedNode),
-    /// Lets the layout change again after most voters were lost for good. It asks first.
+    Pause(NodeArgs),
+    /// Allows layout changes again after most voters were permanently lost. Asks for confirmation first.
     #[command(after_help = format!("Examples:\n  lally layout recover --addr db-1:3000\n\n{CODES}"))]
     Recover {
-        /// Do not ask.
+        /// Skip the confirmation prompt.
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
@@ -118,8 +118,8 @@ Examples:
 }
 
 impl LayoutArgs {
-    /// The node to ask, and how long to wait for the moves.
-    pub(super) fn node_and_wait(&self) -> (&AskedNode, Option<Duration>) {
+    /// The node to contact, and how long to wait for the moves.
+    pub(crate) fn node_and_wait(&self) -> (&NodeArgs, Option<Duration>) {
         let options = match &self.action {
             None => &self.options,
             Some(Action::Plan { node, .. } | Action::Pause(node)) => return (node, None),

@@ -1,10 +1,10 @@
 //! `lally layout`: shows and changes which nodes hold which partitions.
 //!
-//! `args` has the arguments, `run` talks to the node and the operator, and `output` formats the answers.
+//! `args` has the arguments, `run` talks to the node and the operator, and `output` formats the responses.
 
-mod args;
-mod output;
-mod run;
+pub(crate) mod args;
+pub(crate) mod output;
+pub(crate) mod run;
 
 pub(crate) use args::LayoutArgs;
 pub(crate) use run::layout;

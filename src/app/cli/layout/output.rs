@@ -1,23 +1,23 @@
-//! Formats a layout for people. The caller escapes control characters.
+//! Formats a layout for display. The caller escapes control characters.
 
 use bytesize::ByteSize;
+use lally_domain::layout::NodeUse;
+use lally_domain::{NodeId, PARTITIONS};
+use lally_http::{LayoutMove, LayoutResponse};
+use lally_ports::CrossSlot;
 
-use crate::adapters::http::{LayoutAnswer, MoveAnswer};
-use crate::app::cli::ask::table;
-use crate::domain::layout::NodeUse;
-use crate::domain::{NodeId, PARTITIONS};
-use crate::ports::CrossSlot;
+use crate::requests::table;
 
-/// The nodes, the moves, and what is wrong.
-pub(super) fn layout(answer: &LayoutAnswer) -> String {
-    let LayoutAnswer { version, copies, partitions_short: short, partitions_down: down, .. } =
-        answer;
+/// Formats the nodes, the moves, and any warnings.
+pub(crate) fn layout(response: &LayoutResponse) -> String {
+    let LayoutResponse { version, copies, partitions_short: short, partitions_down: down, .. } =
+        response;
     if !copies.is_number() {
-        return format!("copies: all; every node holds every key\n{}", nodes(answer));
+        return format!("copies: all; every node holds every key\n{}", nodes(response));
     }
     let title = format!(
         "layout {version}: {copies} copies of {PARTITIONS} partitions, in {} shards\n",
-        answer.shards.len()
+        response.shards.len()
     );
     let warnings = [
         (
@@ -26,53 +26,57 @@ pub(super) fn layout(answer: &LayoutAnswer) -> String {
         ),
         (*short > 0, format!("{short} partitions have fewer than {copies} owners that are up")),
         (
-            answer.leader.is_none(),
+            response.leader.is_none(),
             "the voters have no leader, so the layout cannot change".to_owned(),
         ),
-        (answer.paused, "moves are paused; `lally layout apply` resumes them".to_owned()),
+        (response.paused, "moves are paused; `lally layout apply` resumes them".to_owned()),
     ];
     let warnings = warnings.into_iter().filter(|it| it.0).map(|it| format!("warning: {}\n", it.1));
-    [title, nodes(answer), progress(answer)].into_iter().chain(warnings).collect()
+    [title, nodes(response), progress(response)].into_iter().chain(warnings).collect()
 }
 
 /// The result of a dry run.
-pub(super) fn plan(answer: &LayoutAnswer) -> String {
-    let price = answer.cross_slot.as_deref().map(cross_slot).unwrap_or_default();
-    format!("{}{} of {PARTITIONS} partitions would move.\n{price}", nodes(answer), answer.to_move)
+pub(crate) fn plan(response: &LayoutResponse) -> String {
+    let price = response.cross_slot.as_deref().map(cross_slot).unwrap_or_default();
+    format!(
+        "{}{} of {PARTITIONS} partitions would move.\n{price}",
+        nodes(response),
+        response.to_move
+    )
 }
 
-/// How much is left, and what each move waits for.
-pub(super) fn progress(answer: &LayoutAnswer) -> String {
-    if answer.settled {
+/// Formats how many partitions are left to move, and what each move waits for.
+pub(crate) fn progress(response: &LayoutResponse) -> String {
+    if response.settled {
         return "settled: nothing is left to move\n".to_owned();
     }
     let name = |id: &NodeId| {
-        let node = answer.nodes.iter().find(|it| it.id == *id);
+        let node = response.nodes.iter().find(|it| it.id == *id);
         node.and_then(|it| it.http_addr.clone()).unwrap_or_else(|| id.to_string())
     };
-    let moves = answer.moves.iter().map(|MoveAnswer { partitions, to, waits_for, .. }| {
+    let moves = response.moves.iter().map(|LayoutMove { partitions, to, waits_for, .. }| {
         let to = to.iter().map(name).collect::<Vec<_>>().join(", ");
         format!("  moving {partitions} to {to}: {waits_for}\n")
     });
-    let reason = answer.waits_for.iter().map(|it| format!("  waiting: {it}\n"));
-    std::iter::once(format!("{} partitions left to move\n", answer.to_move))
+    let reason = response.waits_for.iter().map(|it| format!("  waiting: {it}\n"));
+    std::iter::once(format!("{} partitions left to move\n", response.to_move))
         .chain(moves)
         .chain(reason)
         .collect()
 }
 
-fn nodes(answer: &LayoutAnswer) -> String {
+fn nodes(response: &LayoutResponse) -> String {
     let titles =
         ["ID", "HTTP", "ZONE", "STATE", "UP", "ROLE", "PARTITIONS", "PLANNED", "KEYS", "MEMORY"];
     let mut rows = vec![titles.map(str::to_owned)];
-    for node in &answer.nodes {
+    for node in &response.nodes {
         let state = match node.state {
             NodeUse::Active => "active",
             NodeUse::Removed => "removed",
             NodeUse::Replaced => "replaced",
             NodeUse::Lost => "lost",
         };
-        let role = if answer.leader == Some(node.id) {
+        let role = if response.leader == Some(node.id) {
             Some("leader")
         } else {
             node.voter.then_some("voter")

@@ -1,19 +1,19 @@
-//! Runs `lally layout`: asks the operator, makes the change, and follows the moves.
+//! Runs `lally layout`: asks for confirmation, makes the change, and shows the progress of the moves.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use hyper::Method;
+use lally_config::ConfigInputs;
+use lally_daemon::RunError;
+use lally_domain::NodeId;
+use lally_domain::layout::NodeUse;
+use lally_http::{LayoutNode, LayoutResponse, Remote};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::adapters::config::ConfigInputs;
-use crate::adapters::http::{LayoutAnswer, NodeAnswer, Remote};
-use crate::app::cli::ask::{escape_control_chars, escape_json_control_chars, parse_response, send};
-use crate::app::cli::command_error::CommandError;
-use crate::app::daemon::errors::RunError;
-use crate::domain::NodeId;
-use crate::domain::layout::NodeUse;
+use crate::command_error::CommandError;
+use crate::requests::{escape_control_chars, escape_json_control_chars, parse_response, send};
 
 use super::args::{Action, LayoutArgs};
 use super::output;
@@ -31,23 +31,25 @@ pub(crate) async fn layout(
     inputs: &ConfigInputs,
     out: &mut (dyn Write + Send),
 ) -> Result<(), CommandError> {
-    let (asked, wait) = args.node_and_wait();
-    let node = asked.login.remote(asked.addr.as_ref(), "addr", inputs)?;
-    let mut run = Run { node, is_json: asked.json, wait, out };
-    let mut answer = match &args.action {
-        None => ask(&run.node, None).await?,
+    let (options, wait) = args.node_and_wait();
+    let node = options.login.remote(options.addr.as_ref(), "addr", inputs)?;
+    let mut run = Run { node, is_json: options.json, wait, out };
+    let mut response = match &args.action {
+        None => request_layout(&run.node, None).await?,
         Some(action) => run.act(action).await?,
     };
     if let Some(timeout) = run.wait {
         let late =
             "the layout has not settled in time; the moves go on, and `lally layout` shows them";
-        let settled = tokio::time::timeout(timeout, run.follow(answer)).await;
-        answer = settled.map_err(|_| RunError::Command(late.to_owned()))??;
+        let settled = tokio::time::timeout(timeout, run.follow(response)).await;
+        response = settled.map_err(|_| RunError::Command(late.to_owned()))??;
     }
     let text = match args.action {
-        _ if asked.json => format!("{}\n", escape_json_control_chars(&json!(answer).to_string())),
-        Some(Action::Plan { .. }) => format!("{}Nothing was changed.\n", output::plan(&answer)),
-        _ => output::layout(&answer),
+        _ if options.json => {
+            format!("{}\n", escape_json_control_chars(&json!(response).to_string()))
+        }
+        Some(Action::Plan { .. }) => format!("{}Nothing was changed.\n", output::plan(&response)),
+        _ => output::layout(&response),
     };
     Ok(run.out.write_all(escape_control_chars(&text).as_bytes())?)
 }
@@ -60,9 +62,9 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    async fn act(&mut self, action: &Action) -> Result<LayoutAnswer, CommandError> {
+    async fn act(&mut self, action: &Action) -> Result<LayoutResponse, CommandError> {
         let node = self.node.clone();
-        let id = async |name: &str| find(&ask(&node, None).await?, name);
+        let id = async |name: &str| find(&request_layout(&node, None).await?, name);
         let change = match action {
             Action::Plan { copies: Some(count), .. } => {
                 json!({ "action": "copies", "copies": count, "dry_run": true })
@@ -80,49 +82,54 @@ impl Run<'_> {
             Action::Remove { names, except, .. } => return self.remove(names, *except).await,
             Action::Copies { count, yes, .. } => {
                 let trial = json!({ "action": "copies", "copies": count, "dry_run": true });
-                self.confirm(&output::plan(&ask(&node, Some(trial)).await?), *yes)?;
+                self.confirm(&output::plan(&request_layout(&node, Some(trial)).await?), *yes)?;
                 json!({ "action": "copies", "copies": count })
             }
             Action::Recover { yes, .. } => {
-                ask(&node, Some(json!({ "action": "recover", "dry_run": true }))).await?;
-                self.confirm(&(output::layout(&ask(&node, None).await?) + RECOVER_WARNING), *yes)?;
+                request_layout(&node, Some(json!({ "action": "recover", "dry_run": true })))
+                    .await?;
+                self.confirm(
+                    &(output::layout(&request_layout(&node, None).await?) + RECOVER_WARNING),
+                    *yes,
+                )?;
                 json!({ "action": "recover" })
             }
         };
-        Ok(ask(&node, Some(change)).await?)
+        Ok(request_layout(&node, Some(change)).await?)
     }
 
     async fn remove(
         &mut self,
         names: &[String],
         except: bool,
-    ) -> Result<LayoutAnswer, CommandError> {
-        let mut answer = ask(&self.node, None).await?;
-        let ids = to_remove(&answer, names, except)?;
+    ) -> Result<LayoutResponse, CommandError> {
+        let mut response = request_layout(&self.node, None).await?;
+        let ids = to_remove(&response, names, except)?;
         if ids.is_empty() {
             // The Helm chart runs this before each upgrade. Other moves must not hold that up.
             self.wait = None;
         }
         for id in ids {
-            answer = ask(&self.node, Some(json!({ "action": "remove", "node": id }))).await?;
+            response =
+                request_layout(&self.node, Some(json!({ "action": "remove", "node": id }))).await?;
             self.say(&format!(
                 "removing node {id}; keep it running until the layout is settled\n"
             ))?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Shows the progress until the layout is settled. The node may restart meanwhile.
-    async fn follow(&mut self, first: LayoutAnswer) -> io::Result<LayoutAnswer> {
+    async fn follow(&mut self, first: LayoutResponse) -> io::Result<LayoutResponse> {
         let (version, mut shown, mut latest) = (first.version, String::new(), Ok(first));
         let mut due = Instant::now();
         loop {
             let progress = match latest {
-                Ok(answer) if answer.version < version => {
+                Ok(response) if response.version < version => {
                     format!("waiting: the node does not have layout {version} yet\n")
                 }
-                Ok(answer) if answer.settled => return Ok(answer),
-                Ok(answer) => output::progress(&answer),
+                Ok(response) if response.settled => return Ok(response),
+                Ok(response) => output::progress(&response),
                 Err(error) => format!("waiting: {error}\n"),
             };
             if progress != shown && Instant::now() >= due {
@@ -130,7 +137,7 @@ impl Run<'_> {
                 (shown, due) = (progress, Instant::now() + PROGRESS_INTERVAL);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
-            latest = ask(&self.node, None).await;
+            latest = request_layout(&self.node, None).await;
         }
     }
 
@@ -148,7 +155,7 @@ impl Run<'_> {
         Err(RunError::Command(refusal.to_owned()).into())
     }
 
-    /// Prints text for people at once. With `--json`, it goes to standard error.
+    /// Prints a message immediately. With `--json`, it goes to standard error.
     fn say(&mut self, text: &str) -> io::Result<()> {
         let out: &mut dyn Write = if self.is_json { &mut io::stderr() } else { &mut self.out };
         let written = out.write_all(escape_control_chars(text).as_bytes());
@@ -158,19 +165,19 @@ impl Run<'_> {
 }
 
 /// Gets the layout, after a change if there is one.
-async fn ask(node: &Remote, change: Option<Value>) -> Result<LayoutAnswer, RunError> {
+async fn request_layout(node: &Remote, change: Option<Value>) -> Result<LayoutResponse, RunError> {
     let method = if change.is_some() { Method::POST } else { Method::GET };
     let body = change.map(|it| it.to_string()).unwrap_or_default();
     parse_response(&send(node, method, "/layout", body.into()).await?)
 }
 
-fn has_name(node: &NodeAnswer, name: &str) -> bool {
+fn has_name(node: &LayoutNode, name: &str) -> bool {
     node.id.to_string() == name
         || [&node.http_addr, &node.grpc_addr].iter().any(|it| it.as_deref() == Some(name))
 }
 
-fn find(answer: &LayoutAnswer, name: &str) -> Result<NodeId, RunError> {
-    let found: Vec<_> = answer.nodes.iter().filter(|it| has_name(it, name)).collect();
+fn find(response: &LayoutResponse, name: &str) -> Result<NodeId, RunError> {
+    let found: Vec<_> = response.nodes.iter().filter(|it| has_name(it, name)).collect();
     match found.as_slice() {
         [node] => Ok(node.id),
         [] => Err(RunError::Command(format!(
@@ -182,24 +189,25 @@ fn find(answer: &LayoutAnswer, name: &str) -> Result<NodeId, RunError> {
     }
 }
 
-/// The nodes that a removal is about. They are removed one by one, so this checks first that enough are left.
+/// Resolves the nodes to remove. They are removed one by one, so this first checks that enough nodes remain.
 fn to_remove(
-    answer: &LayoutAnswer,
+    response: &LayoutResponse,
     names: &[String],
     except: bool,
 ) -> Result<Vec<NodeId>, RunError> {
-    let is_active = |it: &NodeAnswer| it.state == NodeUse::Active;
+    let is_active = |it: &LayoutNode| it.state == NodeUse::Active;
     let ids: Vec<_> = if except {
-        let is_used = |it: &&NodeAnswer| {
-            is_active(it) || it.voter || it.partitions > 0 || it.strays > Some(0)
+        let is_used = |it: &&LayoutNode| {
+            is_active(it) || it.voter || it.partitions > 0 || it.unowned > Some(0)
         };
-        let others = answer.nodes.iter().filter(|it| !names.iter().any(|name| has_name(it, name)));
+        let others =
+            response.nodes.iter().filter(|it| !names.iter().any(|name| has_name(it, name)));
         others.filter(is_used).map(|it| it.id).collect()
     } else {
-        names.iter().map(|name| find(answer, name)).collect::<Result<_, _>>()?
+        names.iter().map(|name| find(response, name)).collect::<Result<_, _>>()?
     };
-    let left = answer.nodes.iter().filter(|it| is_active(it) && !ids.contains(&it.id)).count();
-    match answer.copies.as_u64() {
+    let left = response.nodes.iter().filter(|it| is_active(it) && !ids.contains(&it.id)).count();
+    match response.copies.as_u64() {
         Some(copies) if ids.len() > 1 && (left as u64) < copies => Err(RunError::Command(format!(
             "{left} nodes would be left for {copies} copies; nothing was changed; add nodes first"
         ))),

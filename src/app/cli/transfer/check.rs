@@ -1,28 +1,27 @@
-//! `lally import --check`: what a move from a Redis needs. It only reads.
+//! `lally import --check`: reports what a migration from a Redis server needs. It changes nothing.
 
 use std::collections::BTreeMap;
 use std::io::Write;
 
 use bytesize::ByteSize;
-
-use crate::adapters::resp::commands::command::{Command, Run};
-use crate::adapters::resp::commands::subcommands::subcommands;
-use crate::adapters::transfer::rdb::input::ReadError;
-use crate::adapters::transfer::rdb::reader::Payload;
-use crate::adapters::transfer::step::Step;
-use crate::app::cli::command_error::CommandError;
-use crate::app::daemon::errors::RunError;
-use crate::domain::{
+use lally_daemon::RunError;
+use lally_domain::{
     DATABASES, Entry, Eviction, Key, KeyHash, KeyedEntry, MAX_VALUE_BYTES, NodeId, Record, Value,
     Version,
 };
+use lally_formats::rdb::input::ReadError;
+use lally_formats::rdb::reader::Payload;
+use lally_formats::step::Step;
+use lally_resp::Command;
+
+use crate::command_error::CommandError;
 
 use super::source::{Connection, Dump, Info, Reply, Server};
-use super::target::{Done, now, shown_key, stored_key};
+use super::target::{TransferResult, now, shown_key, stored_key};
 
 const SAMPLED_KEYS: u64 = 10_000;
 
-/// Larger keys are not dumped, since Redis would stall. They count with the size that Redis reports.
+/// The largest key that is dumped. A larger one would stall Redis, so it counts with the size that Redis reports.
 const MAX_DUMPED_BYTES: u64 = 4 << 20;
 
 /// The differences in `docs/redis.md` that applications notice most.
@@ -46,30 +45,44 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("config|set", "changes only a few settings; use lally.yml"),
 ];
 
-/// Replicas, Sentinels and operators send these. Applications do not.
-const OF_OPERATORS: &str = "psync replicaof slaveof failover save bgsave bgrewriteaof shutdown debug acl memory module latency cluster";
+/// The commands that replicas, Sentinels and operators send, but applications do not.
+const OPERATOR_COMMANDS: &str = "psync replicaof slaveof failover save bgsave bgrewriteaof shutdown debug acl memory module latency cluster";
 
 #[derive(Default)]
 struct Report {
     missing: Vec<String>,
     different: Vec<String>,
-    /// The number of sampled keys, and their memory in Redis and in Lally.
-    sample: [u64; 3],
-    /// For each reason: how many sampled keys cannot be imported, and the first one.
-    refused: BTreeMap<String, (u64, String)>,
+    sample: Sample,
+    /// The sampled keys that cannot be imported, by reason.
+    refused: BTreeMap<String, RefusedKeys>,
 }
 
-pub(super) fn check(server: &Server, out: &mut dyn Write) -> Result<(), CommandError> {
+/// The number of sampled keys, and their memory in Redis and in Lally.
+#[derive(Default)]
+struct Sample {
+    keys: u64,
+    redis_bytes: u64,
+    lally_bytes: u64,
+}
+
+struct RefusedKeys {
+    count: u64,
+    /// The first one, as it is shown.
+    first: String,
+}
+
+pub(crate) fn check(server: &Server, out: &mut dyn Write) -> Result<(), CommandError> {
     let mut report = Report::default();
     let (info, config) = report.gather(server).map_err(|failure| failure.about(&server.name))?;
-    let (keys, [sampled, theirs, ours]) =
-        (info.databases().iter().map(|it| it.1).sum::<u64>(), report.sample);
+    let keys: u64 = info.databases().iter().map(|(_, keys)| keys).sum();
+    let Sample { keys: sampled, redis_bytes, lally_bytes } = report.sample;
     let scaled = |by: u64, of: u64| {
-        u64::try_from(u128::from(ours) * u128::from(by) / u128::from(of.max(1))).unwrap_or(u64::MAX)
+        u64::try_from(u128::from(lally_bytes) * u128::from(by) / u128::from(of.max(1)))
+            .unwrap_or(u64::MAX)
     };
     // A sample can miss a few very large keys. The memory of Redis shows them.
-    let by_memory = if sampled < keys && theirs > 0 {
-        scaled(info.number("used_memory_dataset"), theirs)
+    let by_memory = if sampled < keys && redis_bytes > 0 {
+        scaled(info.number("used_memory_dataset"), redis_bytes)
     } else {
         0
     };
@@ -106,7 +119,7 @@ pub(super) fn check(server: &Server, out: &mut dyn Write) -> Result<(), CommandE
 
 impl Report {
     /// Returns `INFO` and the configuration.
-    fn gather(&mut self, server: &Server) -> Done<(Info, Info)> {
+    fn gather(&mut self, server: &Server) -> TransferResult<(Info, Info)> {
         let mut redis = server.connect()?;
         let (info, mut config) = (redis.info("all")?, Info(BTreeMap::new()));
         let mut settings =
@@ -123,7 +136,7 @@ impl Report {
         if info.number("cluster_enabled") > 0 {
             self.missing.push("Redis Cluster: clients need the mode for one server, and each primary needs an import".to_owned());
         }
-        // So that no key counts as used.
+        // Keep the scan from changing the access times of keys.
         redis.call("CLIENT NO-TOUCH on")?;
         redis.prepare_dumps()?;
         let all: u64 = info.databases().iter().map(|it| it.1).sum();
@@ -131,15 +144,15 @@ impl Report {
             redis.call(&format!("SELECT {db}"))?;
             let (mut cursor, end) = (
                 Some("0".to_owned()),
-                self.sample[0] + keys.saturating_mul(SAMPLED_KEYS).div_ceil(all.max(1)),
+                self.sample.keys + keys.saturating_mul(SAMPLED_KEYS).div_ceil(all.max(1)),
             );
-            while cursor.is_some() && self.sample[0] < end {
+            while cursor.is_some() && self.sample.keys < end {
                 let names = redis.scan(&mut cursor)?;
                 self.measure(&mut redis, db, names)?;
             }
         }
-        let refused = self.refused.iter().map(|(reason, (count, key))| {
-            format!("{key} and {} more in the sample: {reason}", count - 1)
+        let refused = self.refused.iter().map(|(reason, RefusedKeys { count, first })| {
+            format!("{first} and {} more in the sample: {reason}", count - 1)
         });
         self.missing.extend(refused);
         Ok((info, config))
@@ -150,9 +163,11 @@ impl Report {
         let line = |text: &str| {
             format!("{} ({calls} calls): {text}", full_name.to_uppercase().replace('|', " "))
         };
-        let reason = match Command::find(name.as_bytes()).map(|it| it.run) {
-            Some(Run::Refused(reason)) => reason,
-            Some(_) if subcommand.is_empty() || subcommands(name).any(|it| it == subcommand) => {
+        let reason = match Command::find(name.as_bytes()).map(|it| (it, it.refusal())) {
+            Some((_, Some(reason))) => reason,
+            Some((command, None))
+                if subcommand.is_empty() || command.has_subcommand(subcommand) =>
+            {
                 let found = DIFFERENCES
                     .iter()
                     .find(|(names, _)| names.split(' ').any(|it| it == full_name));
@@ -160,7 +175,7 @@ impl Report {
             }
             _ => "there is no such command",
         };
-        if OF_OPERATORS.split(' ').any(|it| it == name) {
+        if OPERATOR_COMMANDS.split(' ').any(|it| it == name) {
             &mut self.different
         } else {
             &mut self.missing
@@ -168,14 +183,14 @@ impl Report {
         .push(line(reason));
     }
 
-    fn measure(&mut self, redis: &mut Connection, db: u64, names: Vec<Vec<u8>>) -> Done {
+    fn measure(&mut self, redis: &mut Connection, db: u64, names: Vec<Vec<u8>>) -> TransferResult {
         for name in &names {
             redis.queue("MEMORY USAGE", &[name]);
         }
         let sizes = names
             .iter()
             .map(|_| Ok(redis.read()?.number().map_or(0, i64::unsigned_abs)))
-            .collect::<Done<Vec<_>>>()?;
+            .collect::<TransferResult<Vec<_>>>()?;
         for (name, size) in names.iter().zip(&sizes) {
             if *size > MAX_DUMPED_BYTES {
                 redis.queue("STRLEN", &[name]);
@@ -193,17 +208,22 @@ impl Report {
                 _ => stored_key(db, &name).map(|_| size).map_err(str::to_owned),
             };
             let ours = ours.unwrap_or_else(|reason| {
-                self.refused.entry(reason).or_insert((0, shown)).0 += 1;
+                self.refused
+                    .entry(reason)
+                    .or_insert(RefusedKeys { count: 0, first: shown })
+                    .count += 1;
                 0
             });
-            self.sample.iter_mut().zip([1, size, ours]).for_each(|(sum, more)| *sum += more);
+            self.sample.keys += 1;
+            self.sample.redis_bytes += size;
+            self.sample.lally_bytes += ours;
         }
         Ok(())
     }
 }
 
-/// Builds the record that an import would, and returns its memory, or why there is none.
-fn memory_of((source, payload): &Dump) -> Result<u64, String> {
+/// Builds the record that an import would create. Returns its memory, or why the key cannot be imported.
+fn memory_of(Dump { key: source, payload }: &Dump) -> Result<u64, String> {
     let key = Key::new(stored_key(source.db, &source.name)?).map_err(|error| error.to_string())?;
     let (Some(payload), mut record, mut time) = (payload, Record::new(key.as_bytes()), now())
     else {
@@ -217,7 +237,7 @@ fn memory_of((source, payload): &Dump) -> Result<u64, String> {
             Step::Member(name, kind, bytes) => {
                 key.with_member(name).ok().zip(Value::of_kind(kind, bytes))
             }
-            Step::Expiry(None, until) => Some((key.clone(), Value::lifetime(Some(until)))),
+            Step::Expiry(None, until) => Some((key.clone(), Value::expiry(Some(until)))),
             _ => None,
         };
         if let Some((cell, value)) = write {
@@ -233,7 +253,7 @@ fn memory_of((source, payload): &Dump) -> Result<u64, String> {
     refusal.map_err(|error| error.to_string())?.map_or_else(|| Ok(record.stats().memory_bytes), Err)
 }
 
-/// The lines of a configuration like that of Redis, for so many MiB of data.
+/// Suggests `lally.yml` lines that match the configuration of this Redis, for `mib` MiB of data.
 fn settings(server: &Server, info: &Info, config: &Info, mib: u64) -> Vec<String> {
     let (limit, policy) = (
         info.number("maxmemory").div_ceil(1 << 20),

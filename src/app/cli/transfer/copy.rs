@@ -1,35 +1,35 @@
 //! Copies a running Redis: as a replica, or by `SCAN` and `DUMP`.
 
-use crate::adapters::transfer::rdb::reader::{FileReader, Item, Payload};
+use lally_formats::rdb::reader::{FileReader, Item, Payload};
 
 use super::source::{Connection, Dump, Reply, Server};
-use super::target::{Done, Failure, Target};
+use super::target::{Failure, Target, TransferResult};
 
-/// A place in the writes of a Redis: its replication id, and the number of bytes.
+/// A position in the replication stream of a Redis: its replication id and byte offset.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Position {
-    pub(super) id: String,
-    pub(super) offset: u64,
+pub(crate) struct Position {
+    pub(crate) id: String,
+    pub(crate) offset: u64,
 }
 
 /// The reply to `PSYNC`.
-pub(super) enum Start {
-    /// A snapshot of this position follows.
+pub(crate) enum Start {
+    /// A full resync: a snapshot at this position follows.
     Snapshot(Position),
-    /// The writes follow, perhaps under a new id.
+    /// A partial resync: the missed writes follow, perhaps under a new replication id.
     Resumed(Option<String>),
     Refused(String),
 }
 
-pub(super) fn copy_once(server: &Server, target: &mut Target, by_scan: bool) -> Done {
-    // Before Redis is made to fork.
+pub(crate) fn copy_once(server: &Server, target: &mut Target, by_scan: bool) -> TransferResult {
+    // Check the cluster before making Redis fork.
     target.ensure(None)?;
     if by_scan {
         return copy_by_scan(server, target);
     }
     let mut link = server.connect()?;
-    // Then Redis does not keep its writes for this connection. But with TLS, the end of such a snapshot from Redis 8.8
-    // cannot be decrypted.
+    // With `rdb-only`, Redis does not buffer its writes for this connection. But with TLS, the end of such a
+    // snapshot from Redis 8.8 cannot be decrypted.
     if server.tls.is_none() {
         link.call("REPLCONF rdb-only 1")?;
     }
@@ -39,12 +39,12 @@ pub(super) fn copy_once(server: &Server, target: &mut Target, by_scan: bool) -> 
     copy_snapshot(&mut link, target, false).map(drop)
 }
 
-/// Asks for the writes after a position, as a replica does.
-pub(super) fn start(
+/// Sends `PSYNC` to request the writes after a position, as a replica does.
+pub(crate) fn start(
     link: &mut Connection,
     target: &Target,
     from: Option<&Position>,
-) -> Done<Start> {
+) -> TransferResult<Start> {
     link.call("REPLCONF capa eof capa psync2")?;
     // Valkey sends its newer types only to a replica of a newer version.
     link.call("REPLCONF version 9.1.0")?;
@@ -69,12 +69,13 @@ pub(super) fn start(
     })
 }
 
-/// Returns the database of the next command. A follower also needs the keys that have expired, since a later command may extend them.
-pub(super) fn copy_snapshot(
+/// Imports the snapshot that Redis sends. Returns the database of the next command. A follower also imports
+/// expired keys, since a later command may extend their expiry.
+pub(crate) fn copy_snapshot(
     link: &mut Connection,
     target: &mut Target,
     is_follower: bool,
-) -> Done<u64> {
+) -> TransferResult<u64> {
     let (head, input) = (link.read_line()?, &mut link.input);
     if !head.starts_with('$') {
         return Err(Failure::Connection(format!("no snapshot: {head}")));
@@ -93,12 +94,12 @@ pub(super) fn copy_snapshot(
 }
 
 /// Copies a server that has refused `PSYNC`.
-pub(super) fn copy_instead(server: &Server, target: &mut Target, error: &str) -> Done {
+pub(crate) fn copy_instead(server: &Server, target: &mut Target, error: &str) -> TransferResult {
     target.say(format!("PSYNC is not allowed, so the import cannot follow this Redis, and copies by SCAN and DUMP ({error})"));
     copy_by_scan(server, target)
 }
 
-fn copy_by_scan(server: &Server, target: &mut Target) -> Done {
+fn copy_by_scan(server: &Server, target: &mut Target) -> TransferResult {
     let mut redis = server.connect()?;
     redis.prepare_dumps()?;
     match redis.call("FUNCTION DUMP")? {
@@ -132,8 +133,8 @@ fn copy_by_scan(server: &Server, target: &mut Target) -> Done {
     Ok(())
 }
 
-/// A payload that cannot be read leaves only its key out.
-pub(super) fn import_dump((key, payload): &Dump, target: &mut Target) -> Done {
+/// Imports one dumped key. If its payload is invalid, only that key is skipped.
+pub(crate) fn import_dump(Dump { key, payload }: &Dump, target: &mut Target) -> TransferResult {
     let Some(payload) = payload else { return Ok(()) };
     target.import_key(key, |sink| {
         match Payload::open(payload, u64::MAX)

@@ -5,15 +5,15 @@ use std::io::{self, Write};
 use bytesize::ByteSize;
 use clap::Args;
 use http_body_util::BodyExt;
+use lally_config::ConfigInputs;
+use lally_daemon::RunError;
+use lally_formats::export::KEYS_HEADER;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
-use crate::adapters::config::ConfigInputs;
-use crate::adapters::transfer::export::KEYS_HEADER;
-use crate::app::cli::command_error::CommandError;
-use crate::app::daemon::errors::RunError;
+use crate::command_error::CommandError;
 
-use super::session::{ANSWER_TIMEOUT, Nodes, PROGRESS_INTERVAL, Session};
+use super::session::{Nodes, PROGRESS_INTERVAL, RESPONSE_TIMEOUT, Session};
 
 /// The arguments of `lally export`.
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ pub struct ExportArgs {
     /// Only keys that begin with this.
     #[arg(default_value = "")]
     prefix: String,
-    /// Lines of JSON, or the format of Redis.
+    /// Output format: lines of JSON, or the RDB format of Redis.
     #[arg(long, default_value = "json", value_parser = ["json", "rdb"])]
     format: String,
     #[command(flatten)]
@@ -69,7 +69,9 @@ pub(crate) async fn export(
         RunError::Command("unexpected response; check that this is a Lally node".into())
     })?;
     let (mut bytes, mut shown) = (0, Instant::now());
-    while let Some(frame) = timeout(ANSWER_TIMEOUT, response.frame()).await.map_err(|_| broken())? {
+    while let Some(frame) =
+        timeout(RESPONSE_TIMEOUT, response.frame()).await.map_err(|_| broken())?
+    {
         let piece = frame.map_err(|_| broken())?.into_data().unwrap_or_default();
         out.write_all(&piece)?;
         bytes += piece.len();

@@ -1,8 +1,8 @@
 //! Imports the files of Redis.
 //!
-//! Files are checked before anything is written. If they have commands, there are three more passes. The first clears the keys that
-//! commands name, so that the import can be repeated. The second writes, and [postpones](POSTPONED_NS) near expiry times. The third
-//! settles those.
+//! Files are checked before anything is written. If they contain commands, three more passes follow. The first
+//! clears the keys that the commands name, so that the import can be repeated. The second writes, and
+//! [postpones](POSTPONED_NS) near expiry times. The third restores those times.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
@@ -11,24 +11,26 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use lally_daemon::RunError;
+use lally_domain::{DATABASES, Timestamp, parse_number};
+use lally_formats::effect::Effect;
+use lally_formats::rdb::input::{Input, ReadError};
+use lally_formats::rdb::reader::{Item, has_right_checksum};
+use lally_formats::redis_files::{Event, RedisFiles, Source, files_at};
+use lally_formats::step::{NEAR_NS, POSTPONED_NS, Step};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::adapters::transfer::rdb::input::{Input, ReadError};
-use crate::adapters::transfer::rdb::reader::{Item, has_right_checksum};
-use crate::adapters::transfer::redis_files::{Effect, Event, RedisFiles, Source, files_at};
-use crate::adapters::transfer::step::{NEAR_NS, POSTPONED_NS, Step};
-use crate::app::daemon::errors::RunError;
-use crate::domain::{DATABASES, Timestamp, parse_number};
-
-use super::effects::RedisKey;
-use super::target::{BATCH, Done, Failure, Target, Trouble, now, shown_key};
+use super::effects::{RedisKey, known_keys};
+use super::target::{
+    BATCH_BYTES, BATCH_STEPS, Failure, Target, TransferResult, Trouble, now, shown_key,
+};
 
 const REWRITE: &str = "run BGREWRITEAOF in Redis, and import again";
 
-/// A pass remembers so many keys, and does not send them again.
+/// How many keys a pass remembers, so that it does not send them again.
 const RECENT_KEYS: usize = 400_000;
 
-/// A file as it was when it was opened. Redis may append to it, or replace it.
+/// A file with the length that it had when it was opened. Redis may append to it, or replace it.
 #[derive(Clone)]
 struct OpenFile {
     name: String,
@@ -44,18 +46,18 @@ impl Read for OpenFile {
 }
 
 struct Replay<'a> {
-    /// None for a pipe, which can be read only once.
+    /// The files to import. Empty for a pipe, which can be read only once.
     files: &'a [OpenFile],
     target: &'a mut Target,
-    /// Earlier expiry times are postponed.
+    /// Expiry times before this time are postponed.
     near: Option<Timestamp>,
     waiting: Vec<Effect>,
     waiting_bytes: usize,
-    /// For each database, or for all, a reader at its last flush.
+    /// For each database (`None` for `FLUSHALL`), a reader that is positioned at its last flush.
     flushes: BTreeMap<Option<u64>, RedisFiles>,
 }
 
-pub(super) fn import_path(path: &Path, target: &mut Target) -> Done {
+pub(crate) fn import_path(path: &Path, target: &mut Target) -> TransferResult {
     let wrong =
         |path: &Path, error| RunError::Usage(format!("cannot read {}: {error}", path.display()));
     let mut files = Vec::new();
@@ -91,7 +93,7 @@ pub(super) fn import_path(path: &Path, target: &mut Target) -> Done {
     target.finish()
 }
 
-pub(super) fn import_pipe(name: &str, source: Source, target: &mut Target) -> Done {
+pub(crate) fn import_pipe(name: &str, source: Source, target: &mut Target) -> TransferResult {
     Replay::new(&[], target, None).run(RedisFiles::new(vec![(name.to_owned(), source)]))?;
     target.finish()
 }
@@ -105,12 +107,12 @@ fn reader(files: &[OpenFile]) -> RedisFiles {
     )
 }
 
-/// Adds the name of the file to an error, and what that means.
+/// Runs one pass over the files. Adds the file name and the consequence (`result`) to a read error.
 fn pass<T>(
     mut files: RedisFiles,
     result: &str,
-    read: impl FnOnce(&mut RedisFiles) -> Done<T>,
-) -> Done<T> {
+    read: impl FnOnce(&mut RedisFiles) -> TransferResult<T>,
+) -> TransferResult<T> {
     read(&mut files).map_err(|failure| match failure {
         Failure::Read(error @ ReadError::Io(..)) => Failure::stop(format!("{}: {error}; {result}", files.name)),
         Failure::Read(error) => RunError::Damaged(format!("{}: {error}; {result}. Get another copy of the file, or import from redis://HOST with --scan", files.name)).into(),
@@ -118,9 +120,9 @@ fn pass<T>(
     })
 }
 
-fn count_commands(files: &mut RedisFiles) -> Done<u64> {
+fn count_commands(files: &mut RedisFiles) -> TransferResult<u64> {
     let mut count = 0;
-    while let Some(event) = files.next()? {
+    while let Some(event) = files.next_event()? {
         match event {
             Event::Effect(effect) if effect.name() == "swapdb" => {
                 return Err(Failure::stop(format!(
@@ -135,30 +137,30 @@ fn count_commands(files: &mut RedisFiles) -> Done<u64> {
     Ok(count)
 }
 
-/// Nearly all commands that Lally does not know have their key first.
+/// The keys of a command. For a command that Lally does not know, assumes that the first argument is the key.
 fn keys_of(effect: &Effect) -> Vec<RedisKey> {
-    effect.keys().unwrap_or_else(|| {
+    known_keys(effect).unwrap_or_else(|| {
         effect.arguments.get(1).map(|name| (effect.db, name.clone())).into_iter().collect()
     })
 }
 
-/// Sends a step for the wanted keys of the events up to this number.
+/// Sends `step` for each wanted key in the events up to number `last`.
 fn change_keys(
     files: &mut RedisFiles,
     last: u64,
     target: &mut Target,
     step: &Step<'_>,
     is_wanted: impl Fn(&Event, u64) -> bool,
-) -> Done {
+) -> TransferResult {
     let mut recent = HashSet::new();
     while files.events < last
-        && let Some(event) = files.next()?
+        && let Some(event) = files.next_event()?
     {
         let keys = match &event {
             Event::Item(Item::Key(key)) => vec![(key.db, key.name.clone())],
             Event::Item(Item::Library(_)) => continue,
             Event::Effect(effect) => {
-                effect.clone().translated().iter().filter_map(Effect::keys).flatten().collect()
+                effect.clone().translated().iter().filter_map(known_keys).flatten().collect()
             }
         };
         for (db, name) in keys.into_iter().filter(|(db, name)| {
@@ -185,10 +187,10 @@ impl<'a> Replay<'a> {
         }
     }
 
-    fn run(mut self, files: RedisFiles) -> Done {
+    fn run(mut self, files: RedisFiles) -> TransferResult {
         let total: u64 = self.files.iter().map(|file| file.len).sum();
         pass(files, "a part was imported", |files| {
-            while let Some(event) = files.next()? {
+            while let Some(event) = files.next_event()? {
                 self.apply(event, files)?;
                 let percent = || {
                     (100 * files.bytes_read())
@@ -208,7 +210,7 @@ impl<'a> Replay<'a> {
         })
     }
 
-    fn apply(&mut self, event: Event, files: &mut RedisFiles) -> Done {
+    fn apply(&mut self, event: Event, files: &mut RedisFiles) -> TransferResult {
         let near = self.near;
         let postponed = |until: Timestamp| {
             if Some(until) < near { until.plus_nanos(POSTPONED_NS) } else { until }
@@ -240,7 +242,7 @@ impl<'a> Replay<'a> {
                     self.waiting_bytes += effect.bytes();
                     self.waiting.push(effect);
                 }
-                if self.waiting.len() >= BATCH.0 || self.waiting_bytes >= BATCH.1 {
+                if self.waiting.len() >= BATCH_STEPS || self.waiting_bytes >= BATCH_BYTES {
                     self.run_waiting()
                 } else {
                     Ok(())
@@ -249,8 +251,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Removes the keys of the files up to this event. Other keys of the cluster stay.
-    fn flush(&mut self, db: Option<u64>, event: u64) -> Done {
+    /// Replays a flush: deletes the keys that the files name up to this event. Other keys of the cluster are kept.
+    fn flush(&mut self, db: Option<u64>, event: u64) -> TransferResult {
         self.run_waiting()?;
         let earlier = self.flushes.entry(db).or_insert_with(|| reader(self.files));
         change_keys(earlier, event, self.target, &Step::Clear, |_, of_key| {
@@ -258,12 +260,12 @@ impl<'a> Replay<'a> {
         })
     }
 
-    fn run_waiting(&mut self) -> Done {
+    fn run_waiting(&mut self) -> TransferResult {
         let troubles = self.target.run(&self.waiting, now())?;
         self.waiting_bytes = 0;
         for (index, effect) in self.waiting.drain(..).enumerate() {
             match troubles.get(&index) {
-                Some(Trouble::NoAnswer) => {
+                Some(Trouble::NoResponse) => {
                     return Err(Failure::stop(
                         "a node has failed, and may have applied a part of the commands; import again",
                     ));

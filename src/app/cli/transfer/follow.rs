@@ -1,56 +1,68 @@
 //! `Follower`: applies the writes of a Redis, as its replica.
 //!
-//! It counts the bytes of the commands that it has read, and goes on there after a broken connection. No command is sent to the
-//! cluster twice. If it is not sure that a command has done the same there, its keys become *stale*: the reply was lost, Lally lacks
-//! the command, or a key has expired earlier than in Redis. Stale keys are dumped in one transaction, together with the position of
-//! Redis. They replace the keys of the cluster when the follower reaches that position.
+//! It counts the bytes of the commands that it has read, and resumes there after a broken connection. No command
+//! is sent to the cluster twice. If a command may have had a different effect there, its keys become *stale*: the
+//! reply was lost, Lally does not support the command, or a key expired earlier than in Redis. Stale keys are
+//! dumped in one transaction, together with the position of Redis. They replace the keys of the cluster when the
+//! follower reaches that position.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::adapters::transfer::rdb::input::ReadError;
-use crate::adapters::transfer::redis_files::{Effect, read_effects};
-use crate::adapters::transfer::step::Step;
-use crate::app::daemon::errors::RunError;
-use crate::domain::{DATABASES, Timestamp};
+use lally_daemon::RunError;
+use lally_domain::{DATABASES, Timestamp};
+use lally_formats::effect::Effect;
+use lally_formats::rdb::input::ReadError;
+use lally_formats::redis_files::read_effects;
+use lally_formats::step::Step;
 
 use super::copy::{Position, Start, copy_instead, copy_snapshot, import_dump, start};
-use super::effects::RedisKey;
+use super::effects::{RedisKey, known_keys};
 use super::source::{Connection, Dump, Info, Reply, SILENCE, Server};
-use super::target::{BATCH, Done, Failure, Target, Trouble, now};
+use super::target::{BATCH_BYTES, BATCH_STEPS, Failure, Target, TransferResult, Trouble, now};
 
-/// How often Redis is asked for its position.
+/// How often Redis is polled for its position.
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
-/// After so long without writes, the clients of Redis count as stopped.
+/// After this long without writes, the clients of Redis count as stopped.
 const QUIET_AFTER: Duration = Duration::from_secs(2);
 
-/// How long a broken connection is tried again.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// How long the follower keeps reconnecting after a connection broke.
+const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How many keys may be stale. So many of them, or so many bytes, are fetched at a time.
+/// The most keys that may be stale.
 const MAX_STALE: usize = 500_000;
-const FETCHED: (usize, usize) = (1_000, 16 << 20);
+
+/// The most stale keys, and the most bytes of them, that are fetched at a time.
+const MAX_FETCHED_KEYS: usize = 1_000;
+const MAX_FETCHED_BYTES: usize = 16 << 20;
 
 const START_OVER: &str =
     "the cluster keeps what it has. To copy everything again, use --follow --replace";
 
-/// How a signal reaches the follower.
+/// Passes a stop request from the signal handler to the follower.
 #[derive(Default)]
-pub(super) struct Stop {
+pub(crate) struct Stop {
     is_following: AtomicBool,
-    is_asked: AtomicBool,
+    is_requested: AtomicBool,
 }
 
 impl Stop {
-    /// Returns whether a follower will apply the writes so far, and then end.
-    pub(super) fn ask(&self) -> bool {
-        !self.is_asked.swap(true, Ordering::SeqCst) && self.is_following.load(Ordering::SeqCst)
+    /// Requests a stop. Returns whether a follower will apply the writes so far, and then exit.
+    pub(crate) fn request(&self) -> bool {
+        !self.is_requested.swap(true, Ordering::SeqCst) && self.is_following.load(Ordering::SeqCst)
     }
 }
 
-pub(super) struct Follower<'a> {
+/// Stale keys, all dumped at one time.
+struct Fetched {
+    /// The replication offset that Redis had then.
+    offset: u64,
+    dumps: Vec<Dump>,
+}
+
+pub(crate) struct Follower<'a> {
     server: &'a Server,
     target: &'a mut Target,
     stop: &'a Stop,
@@ -61,12 +73,14 @@ pub(super) struct Follower<'a> {
     /// `None` until a copy is complete.
     offset: Option<u64>,
     db: u64,
-    /// Commands that were read and not sent yet, and the keys of each.
-    waiting: (Vec<Effect>, Vec<Vec<RedisKey>>),
+    /// Commands that were read and not sent yet.
+    waiting: Vec<Effect>,
+    /// The keys of each waiting command.
+    waiting_keys: Vec<Vec<RedisKey>>,
     stale: BTreeSet<RedisKey>,
-    /// What Redis has said that is not reached yet: its offset, and its time.
+    /// The offsets that Redis has reported but the follower has not reached yet, each with the time of Redis.
     ahead: VecDeque<(u64, Timestamp)>,
-    /// The cluster has all that Redis had run by this time, on the clock of Redis.
+    /// The cluster has all writes that Redis executed up to this time, by the clock of Redis.
     since: Timestamp,
     last_input: Instant,
     last_write: Instant,
@@ -75,12 +89,12 @@ pub(super) struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    pub(super) fn run(
+    pub(crate) fn run(
         server: &'a Server,
         target: &'a mut Target,
         replaces: bool,
         stop: &'a Stop,
-    ) -> Done {
+    ) -> TransferResult {
         target.ensure(None)?;
         let is_dirty = target.has_keys()?;
         if is_dirty && !replaces {
@@ -95,7 +109,8 @@ impl<'a> Follower<'a> {
             id: None,
             offset: None,
             db: 0,
-            waiting: Default::default(),
+            waiting: Vec::new(),
+            waiting_keys: Vec::new(),
             stale: BTreeSet::new(),
             ahead: VecDeque::new(),
             since: Timestamp::ZERO,
@@ -106,7 +121,7 @@ impl<'a> Follower<'a> {
         loop {
             let result = this.connect_and_follow();
             stop.is_following.store(false, Ordering::SeqCst);
-            let may_pass = this.id.is_some() && this.last_input.elapsed() < PATIENCE;
+            let may_pass = this.id.is_some() && this.last_input.elapsed() < TIMEOUT;
             match result {
                 Err(
                     error @ (Failure::Connection(_)
@@ -124,7 +139,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    fn connect_and_follow(&mut self) -> Done {
+    fn connect_and_follow(&mut self) -> TransferResult {
         let (mut link, from) = (
             self.server.connect()?,
             self.id.clone().zip(self.offset).map(|(id, offset)| Position { id, offset }),
@@ -159,7 +174,7 @@ impl<'a> Follower<'a> {
         self.follow(&mut link, &mut self.server.connect()?)
     }
 
-    fn clear(&mut self) -> Done {
+    fn clear(&mut self) -> TransferResult {
         if std::mem::replace(&mut self.is_dirty, true) {
             self.target.flush(None)?;
         }
@@ -170,12 +185,12 @@ impl<'a> Follower<'a> {
         self.offset.unwrap_or(0)
     }
 
-    fn follow(&mut self, link: &mut Connection, control: &mut Connection) -> Done {
-        let (mut fetched, mut end) = (None::<(u64, Vec<Dump>)>, None);
+    fn follow(&mut self, link: &mut Connection, control: &mut Connection) -> TransferResult {
+        let (mut fetched, mut end) = (None::<Fetched>, None);
         loop {
             link.queue(&format!("REPLCONF ACK {}", self.offset()), &[]);
             link.flush()?;
-            let is_last = self.stop.is_asked.load(Ordering::SeqCst);
+            let is_last = self.stop.is_requested.load(Ordering::SeqCst);
             let time = time_of(&control.info("server")?);
             let offset = self.offset_in(&control.info("replication")?)?;
             end = end.or(is_last.then_some(offset));
@@ -191,7 +206,8 @@ impl<'a> Follower<'a> {
             if fetched.is_none() && !self.stale.is_empty() {
                 fetched = Some(self.fetch(control)?);
             }
-            let (polled, limit) = (Instant::now(), fetched.as_ref().map_or(u64::MAX, |it| it.0));
+            let (polled, limit) =
+                (Instant::now(), fetched.as_ref().map_or(u64::MAX, |it| it.offset));
             while polled.elapsed() < POLL_EVERY
                 && self.offset() < limit
                 && link.has_input(POLL_EVERY)?
@@ -203,22 +219,22 @@ impl<'a> Follower<'a> {
             if self.offset() < offset && self.last_input.elapsed() > SILENCE {
                 return Err(Failure::Connection("the writes do not arrive".to_owned()));
             }
-            if let Some((_, dumps)) = fetched.take_if(|_| self.offset() >= limit) {
+            if let Some(Fetched { dumps, .. }) = fetched.take_if(|_| self.offset() >= limit) {
                 self.replace(dumps)?;
             }
         }
     }
 
-    fn offset_in(&self, info: &Info) -> Done<u64> {
+    fn offset_in(&self, info: &Info) -> TransferResult<u64> {
         let is_same = self.id.as_deref() == Some(info.text("master_replid"));
         is_same
             .then(|| info.number("master_repl_offset"))
             .ok_or_else(|| Failure::Connection("the replication id has changed".to_owned()))
     }
 
-    /// Redis had this offset at this time.
+    /// Records that Redis had `offset` at `time`. Prints the replication lag, and advice for the operator.
     fn show_lag(&mut self, offset: u64, time: Timestamp) {
-        // An hour of them.
+        // Keep one hour of polls.
         self.ahead.truncate(18_000);
         self.ahead.push_back((offset, time));
         while let Some(&(_, time)) = self.ahead.front().filter(|it| it.0 <= self.offset()) {
@@ -251,10 +267,15 @@ impl<'a> Follower<'a> {
     }
 
     /// Reads whole transactions that have begun to arrive, up to this offset.
-    fn read_some(&mut self, link: &mut Connection, control: &mut Connection, limit: u64) -> Done {
-        let limit = limit.min(self.offset() + BATCH.1 as u64);
+    fn read_some(
+        &mut self,
+        link: &mut Connection,
+        control: &mut Connection,
+        limit: u64,
+    ) -> TransferResult {
+        let limit = limit.min(self.offset() + BATCH_BYTES as u64);
         while self.offset() < limit
-            && self.waiting.0.len() < BATCH.0
+            && self.waiting.len() < BATCH_STEPS
             && !link.input.buffered().is_empty()
         {
             let (before, mut db) = (link.input.offset(), self.db);
@@ -264,8 +285,8 @@ impl<'a> Follower<'a> {
                 .collect();
             let keys = effects
                 .iter()
-                .map(|it| it.keys().map_or_else(|| ask_for_keys(control, it), Ok))
-                .collect::<Done<Vec<_>>>()?;
+                .map(|it| known_keys(it).map_or_else(|| query_keys(control, it), Ok))
+                .collect::<TransferResult<Vec<_>>>()?;
             // From here on, a broken connection cannot interrupt.
             (self.db, self.offset) = (db, Some(self.offset() + link.input.offset() - before));
             effects
@@ -276,7 +297,7 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    fn apply(&mut self, effect: Effect, keys: Vec<RedisKey>) -> Done {
+    fn apply(&mut self, effect: Effect, keys: Vec<RedisKey>) -> TransferResult {
         if !effect.only_removes() {
             self.last_write = Instant::now();
         }
@@ -290,22 +311,23 @@ impl<'a> Follower<'a> {
                 self.run_waiting().and_then(|()| self.target.flush(Some(db)))
             }
             _ => {
-                self.waiting.0.push(effect);
-                self.waiting.1.push(keys);
+                self.waiting.push(effect);
+                self.waiting_keys.push(keys);
                 Ok(())
             }
         }
     }
 
-    fn run_waiting(&mut self) -> Done {
-        let (effects, keys) = std::mem::take(&mut self.waiting);
+    fn run_waiting(&mut self) -> TransferResult {
+        let effects = std::mem::take(&mut self.waiting);
+        let keys = std::mem::take(&mut self.waiting_keys);
         let troubles = self.target.run(&effects, self.since)?;
         for (index, (effect, keys)) in effects.iter().zip(keys).enumerate() {
             match troubles.get(&index) {
                 Some(Trouble::Refused(error)) if keys.is_empty() => {
                     _ = self.target.leave_out(&format!("the command {:?}", effect.name()), error);
                 }
-                // What is made from a stale key is stale, too.
+                // A key that is derived from a stale key is stale, too.
                 None if effect.only_removes()
                     || !keys.iter().any(|key| self.stale.contains(key)) => {}
                 _ => self.stale.extend(keys),
@@ -319,9 +341,9 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Dumps some stale keys. Returns the offset that Redis had then.
-    fn fetch(&self, control: &mut Connection) -> Done<(u64, Vec<Dump>)> {
-        let keys = || self.stale.iter().take(FETCHED.0);
+    /// Dumps some stale keys.
+    fn fetch(&self, control: &mut Connection) -> TransferResult<Fetched> {
+        let keys = || self.stale.iter().take(MAX_FETCHED_KEYS);
         control.prepare_dumps()?;
         control.queue("MULTI", &[]);
         control.queue("INFO replication", &[]);
@@ -340,32 +362,32 @@ impl<'a> Follower<'a> {
         for (db, name) in keys() {
             control.read()?.bytes()?;
             let dump = control.read_dump(*db, name.clone())?;
-            if bytes < FETCHED.1 {
-                bytes += dump.1.as_ref().map_or(0, Vec::len);
+            if bytes < MAX_FETCHED_BYTES {
+                bytes += dump.payload.as_ref().map_or(0, Vec::len);
                 dumps.push(dump);
             }
         }
-        Ok((offset, dumps))
+        Ok(Fetched { offset, dumps })
     }
 
-    fn replace(&mut self, dumps: Vec<Dump>) -> Done {
+    fn replace(&mut self, dumps: Vec<Dump>) -> TransferResult {
         for dump in dumps {
-            self.target.change_key(dump.0.db, &dump.0.name, &Step::Remove)?;
+            self.target.change_key(dump.key.db, &dump.key.name, &Step::Remove)?;
             import_dump(&dump, self.target)?;
-            self.stale.remove(&(dump.0.db, dump.0.name));
+            self.stale.remove(&(dump.key.db, dump.key.name));
         }
         self.target.drain()
     }
 }
 
-/// The time of Redis, less a margin for a command that is running.
+/// The current time of Redis, minus a margin for a command that is still running.
 fn time_of(info: &Info) -> Timestamp {
     let nanos = Some(info.number("server_time_usec").saturating_mul(1_000)).filter(|it| *it > 0);
     Timestamp::from_nanos(nanos.unwrap_or_else(|| now().as_nanos()).saturating_sub(100_000_000))
 }
 
-/// The keys of a command that Lally does not know.
-fn ask_for_keys(control: &mut Connection, effect: &Effect) -> Done<Vec<RedisKey>> {
+/// Queries Redis for the keys of a command that Lally does not know.
+fn query_keys(control: &mut Connection, effect: &Effect) -> TransferResult<Vec<RedisKey>> {
     control.queue("COMMAND GETKEYS", &effect.slices());
     let Reply::List(names) = control.read()? else { return Ok(Vec::new()) };
     names.into_iter().map(|name| Ok((effect.db, name.bytes()?))).collect()

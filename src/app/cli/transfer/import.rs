@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use lally_config::ConfigInputs;
+use lally_daemon::RunError;
+use lally_formats::rdb::reader::HEAD_BYTES;
+use lally_formats::redis_files::{Source, is_from_redis, is_redis_head};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::adapters::config::ConfigInputs;
-use crate::adapters::transfer::rdb::reader::HEAD_BYTES;
-use crate::adapters::transfer::redis_files::{Source, is_from_redis, is_redis_head};
-use crate::app::cli::command_error::{CommandError, interrupted};
-use crate::app::daemon::errors::RunError;
+use crate::command_error::{CommandError, interrupted};
 
 use super::follow::{Follower, Stop};
 use super::session::{Nodes, Session};
 use super::source::{RedisTls, Server};
-use super::target::{Done, Target};
+use super::target::{Target, TransferResult};
 use super::{check, copy, files, lines};
 
 /// The arguments of `lally import`.
@@ -51,7 +51,7 @@ pub struct ImportArgs {
     /// Copy by SCAN and DUMP, and not as a replica.
     #[arg(long, conflicts_with = "follow")]
     scan: bool,
-    /// Change nothing; report what a move from this Redis needs.
+    /// Change nothing; report what a migration from this Redis needs.
     #[arg(long, conflicts_with_all = ["follow", "scan"])]
     check: bool,
     #[command(flatten)]
@@ -84,7 +84,7 @@ pub(crate) async fn import(
     let (mut target, stopping) =
         (Target::new(Session::new(&args.nodes, inputs)?, lines), Arc::clone(&stop));
     let mut terminated = signal(SignalKind::terminate())?;
-    // Nobody waits for this thread after a signal, because it may wait for more input.
+    // This thread is not joined after a signal, because it may be blocked on input.
     std::thread::spawn(move || {
         let done = match &server {
             // It may be the cluster itself, which --replace would empty.
@@ -106,14 +106,14 @@ pub(crate) async fn import(
         tokio::select! {
             line = output.recv() => {
                 let Some(line) = line else { break };
-                // The import goes on if nobody reads this.
+                // The import continues if the output is closed.
                 writeln!(out, "{line}").and_then(|()| out.flush()).ok();
                 continue;
             }
             () = interrupted() => {}
             _ = terminated.recv() => {}
         }
-        if !stop.ask() {
+        if !stop.request() {
             return Err(RunError::Command(
                 "interrupted; the import is incomplete, run it again".into(),
             )
@@ -128,7 +128,7 @@ fn is_lally(server: &Server) -> bool {
     info.is_ok_and(|info| !info.text("lally_version").is_empty())
 }
 
-fn import_file(path: &Path, target: &mut Target) -> Done {
+fn import_file(path: &Path, target: &mut Target) -> TransferResult {
     if is_from_redis(path) {
         return files::import_path(path, target);
     }

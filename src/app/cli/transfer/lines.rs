@@ -2,33 +2,34 @@
 
 use std::io::{BufRead, BufReader, Read};
 
-use crate::adapters::entry_json::{JsonBytes, JsonValue};
-use crate::adapters::record_lines::MAX_LINE_BYTES;
-use crate::adapters::transfer::lines::Line;
-use crate::adapters::transfer::redis_files::Source;
-use crate::adapters::transfer::step::Step;
-use crate::domain::{MAX_VALUE_BYTES, Timestamp, Value};
+use lally_domain::{MAX_VALUE_BYTES, Timestamp, Value};
+use lally_formats::entry_json::{JsonBytes, JsonValue};
+use lally_formats::lines::Line;
+use lally_formats::record_lines::MAX_LINE_BYTES;
+use lally_formats::redis_files::Source;
+use lally_formats::step::Step;
 
-use super::target::{Done, Failure, Target, now};
+use super::target::{Failure, LinePosition, Target, TransferResult, now};
 
 const FORM: &str =
     r#"expected {"key": ..., "value": ...}, and perhaps "member", "expires" or "ttl_ms""#;
 
-/// The key of the line before, and whether any of its adjacent lines was imported.
-type Before = Option<(Vec<u8>, bool)>;
+/// The key of the previous line, and whether any of the consecutive lines for that key was imported.
+type PreviousKey = Option<(Vec<u8>, bool)>;
 
-pub(super) fn wrong_line(file: &str, line: u64, reason: &str) -> Failure {
+pub(crate) fn wrong_line(file: &str, line: u64, reason: &str) -> Failure {
     Failure::stop(format!(
         "{file}, line {line}: {reason}; correct it and import everything again, which does no harm"
     ))
 }
 
-pub(super) fn import(name: &str, source: Source, target: &mut Target) -> Done {
+pub(crate) fn import(name: &str, source: Source, target: &mut Target) -> TransferResult {
     let (mut input, mut text, mut before) =
         (BufReader::with_capacity(1 << 20, source), Vec::new(), None);
     let (mut imported, mut skipped) = (0_u64, 0_u64);
     for number in 1..u64::MAX {
-        target.line.get_or_insert_with(|| (name.to_owned(), 0)).1 = number;
+        target.line.get_or_insert_with(|| LinePosition { file: name.to_owned(), number }).number =
+            number;
         if input.buffer().is_empty() {
             // More input may take a while.
             target.send()?;
@@ -57,13 +58,13 @@ pub(super) fn import(name: &str, source: Source, target: &mut Target) -> Done {
     Ok(())
 }
 
-/// Returns `false` if the key has expired.
+/// Imports one line. Returns `false` if it was skipped because its key has expired.
 fn import_line(
     text: &[u8],
-    before: &mut Before,
+    before: &mut PreviousKey,
     target: &mut Target,
     wrong: &dyn Fn(&str) -> Failure,
-) -> Done<bool> {
+) -> TransferResult<bool> {
     let malformed = |reason: &str| {
         wrong(&format!("{}; {FORM}", reason.split(" at line ").next().unwrap_or_default()))
     };
@@ -78,7 +79,7 @@ fn import_line(
         let at = text
             .parse::<jiff::Timestamp>()
             .map_err(|_| malformed(&format!("invalid time {text:?}")))?;
-        Done::Ok(Timestamp::from_nanos(
+        TransferResult::Ok(Timestamp::from_nanos(
             u64::try_from(at.as_nanosecond().max(0)).unwrap_or(u64::MAX),
         ))
     };

@@ -1,4 +1,4 @@
-//! `Session`: sends requests to one of several nodes, and goes on with the next node if one fails.
+//! `Session`: sends requests to one of several nodes, and fails over to the next node.
 
 use std::io;
 use std::time::Duration;
@@ -9,33 +9,33 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Request, Response, StatusCode};
+use lally_config::ConfigInputs;
+use lally_daemon::RunError;
+use lally_http::request::limits::{LIMITS_HEADER, REDIS_LIMITS};
+use lally_http::{HttpClient, NodeResponse, Remote};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::adapters::config::ConfigInputs;
-use crate::adapters::http::request::limits::REDIS_LIMITS;
-use crate::adapters::http::{Answered, HttpClient, Remote};
-use crate::app::cli::ask::parse_response;
-use crate::app::cli::remote::{ADDR_HELP, Login, address};
-use crate::app::daemon::errors::RunError;
+use crate::remote::{ADDR_HELP, Login, address};
+use crate::requests::parse_response;
 
-/// How long a node may take to accept a connection, and to answer.
+/// How long a node may take to accept a connection, and to respond.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long the nodes are tried, one after the other, if none of them can answer.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a request is retried, on one node after another, if none can respond.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause after each node has been tried once.
-pub(super) const PAUSE: Duration = Duration::from_millis(200);
+pub(crate) const PAUSE: Duration = Duration::from_millis(200);
 
-pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-const MAX_ANSWER_BYTES: usize = 16 << 20;
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
-/// The nodes that take part.
+/// The nodes to connect to, and how to authenticate.
 #[derive(Debug, Args)]
-pub(super) struct Nodes {
+pub(crate) struct Nodes {
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -48,27 +48,27 @@ pub(super) struct Nodes {
     login: Login,
 }
 
-pub(super) struct Session {
+pub(crate) struct Session {
     nodes: Vec<Remote>,
-    /// The number of the node in use.
+    /// The index of the node in use, modulo the number of nodes.
     current: usize,
     open: Option<HttpClient>,
-    has_answered: bool,
+    has_responded: bool,
 }
 
 impl Session {
-    pub(super) fn new(nodes: &Nodes, inputs: &ConfigInputs) -> Result<Self, RunError> {
+    pub(crate) fn new(nodes: &Nodes, inputs: &ConfigInputs) -> Result<Self, RunError> {
         Ok(Self {
             nodes: nodes.login.remotes(&nodes.addr, "addr", inputs)?,
             current: 0,
             open: None,
-            has_answered: false,
+            has_responded: false,
         })
     }
 
-    /// Posts a request until a node accepts it. Nodes that are down or busy are passed over. `None` if a request that must not be
-    /// repeated got no response.
-    pub(super) async fn post(
+    /// Posts a request until a node accepts it. Skips nodes that are down or busy. Returns `None` if a request that
+    /// must not be repeated got no response.
+    pub(crate) async fn post(
         &mut self,
         path: &str,
         body: &Bytes,
@@ -85,7 +85,7 @@ impl Session {
                     .map_err(|error| (error, may_repeat)),
                 Err(error) => Err((error, true)),
             };
-            self.has_answered |= sent.is_ok();
+            self.has_responded |= sent.is_ok();
             let (reason, may_repeat) = match sent {
                 Ok(response) if response.status().is_success() => return Ok(Some(response)),
                 Ok(response) => match (response.status(), read::<IgnoredAny>(response).await) {
@@ -101,8 +101,8 @@ impl Session {
             if !may_repeat {
                 return Ok(None);
             }
-            let is_hopeless = !self.has_answered && self.current - first >= self.nodes.len();
-            if is_hopeless || began.elapsed() > PATIENCE {
+            let is_hopeless = !self.has_responded && self.current - first >= self.nodes.len();
+            if is_hopeless || began.elapsed() > TIMEOUT {
                 return Err(RunError::Unreachable(format!(
                     "no node can answer; {}: {reason}",
                     node.addr()
@@ -114,8 +114,8 @@ impl Session {
         }
     }
 
-    /// The same for a response in JSON. Also `None` if that breaks off.
-    pub(super) async fn ask<T: DeserializeOwned>(
+    /// Posts a request like `post`, and parses the JSON response. Also returns `None` if the response is truncated.
+    pub(crate) async fn request<T: DeserializeOwned>(
         &mut self,
         path: &str,
         body: &Bytes,
@@ -126,7 +126,7 @@ impl Session {
     }
 
     /// Uses the next node from now on.
-    pub(super) fn pass_on(&mut self) {
+    pub(crate) fn pass_on(&mut self) {
         self.open = None;
         self.current += 1;
     }
@@ -152,13 +152,14 @@ async fn send(
             CONTENT_TYPE,
             if path == "/import" { "application/octet-stream" } else { "application/json" },
         )
-        .header(REDIS_LIMITS.0, REDIS_LIMITS.1)
+        .header(LIMITS_HEADER, REDIS_LIMITS)
         .body(Full::new(body));
-    timeout(ANSWER_TIMEOUT, client.send(request.map_err(io::Error::other)?)).await?
+    timeout(RESPONSE_TIMEOUT, client.send(request.map_err(io::Error::other)?)).await?
 }
 
 async fn read<T: DeserializeOwned>(response: Response<Incoming>) -> Result<Option<T>, RunError> {
-    let (status, body) = (response.status(), Limited::new(response.into_body(), MAX_ANSWER_BYTES));
-    let Ok(Ok(body)) = timeout(ANSWER_TIMEOUT, body.collect()).await else { return Ok(None) };
-    parse_response(&Answered { status, body: body.to_bytes() }).map(Some)
+    let (status, body) =
+        (response.status(), Limited::new(response.into_body(), MAX_RESPONSE_BYTES));
+    let Ok(Ok(body)) = timeout(RESPONSE_TIMEOUT, body.collect()).await else { return Ok(None) };
+    parse_response(&NodeResponse { status, body: body.to_bytes() }).map(Some)
 }

@@ -10,75 +10,81 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use lally_adapters::tls;
+use lally_config::{ConfigInputs, SeedAddr};
+use lally_daemon::RunError;
+use lally_domain::{Timestamp, parse_number};
+use lally_formats::rdb::input::{Input, ReadError};
+use lally_formats::rdb::reader::FileKey;
+use lally_formats::resp::{Header, read_line, read_string};
 use percent_encoding::percent_decode_str;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-use crate::adapters::config::{ConfigInputs, SeedAddr};
-use crate::adapters::tls;
-use crate::adapters::transfer::rdb::input::{Input, ReadError};
-use crate::adapters::transfer::rdb::reader::FileKey;
-use crate::adapters::transfer::redis_files::{read_line, read_text};
-use crate::app::daemon::errors::RunError;
-use crate::domain::{Timestamp, parse_number};
-
-use super::target::{Done, Failure, now};
+use super::target::{Failure, TransferResult, now};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Redis sends a replica something every ten seconds.
-pub(super) const SILENCE: Duration = Duration::from_secs(30);
+/// The read and write timeout for Redis. Redis sends something to a replica every ten seconds.
+pub(crate) const SILENCE: Duration = Duration::from_secs(30);
 
-/// No reply that an import asks for is nested deeper.
+/// The maximum nesting depth of a reply. No reply that an import needs is deeper.
 const MAX_DEPTH: usize = 8;
+
+/// How the errors begin after which another attempt may succeed.
+const TRANSIENT_ERRORS: [&str; 4] = ["LOADING", "BUSY ", "NOMASTERLINK", "MASTERDOWN"];
 
 /// The options for `rediss://`.
 #[derive(Debug, Args)]
-pub(super) struct RedisTls {
+pub(crate) struct RedisTls {
     /// Trust a Redis with a certificate of this CA, in PEM. By default, the CAs of the system are trusted.
     #[arg(long = "redis-ca", id = "redis_ca", value_name = "PATH")]
     ca: Option<PathBuf>,
-    /// Show this certificate to Redis, in PEM.
+    /// Present this client certificate to Redis, in PEM.
     #[arg(long = "redis-cert", value_name = "PATH", requires = "key")]
     cert: Option<PathBuf>,
-    /// The private key of that certificate, in PEM.
+    /// The private key of the client certificate, in PEM.
     #[arg(long = "redis-key", value_name = "PATH", requires = "cert")]
     key: Option<PathBuf>,
 }
 
-pub(super) struct Server {
-    /// For messages. It has no password.
-    pub(super) name: String,
+pub(crate) struct Server {
+    /// The URL without the password, for messages.
+    pub(crate) name: String,
     addr: SeedAddr,
     /// The arguments of `AUTH`.
-    pub(super) login: Vec<Vec<u8>>,
-    pub(super) tls: Option<Arc<ClientConfig>>,
+    pub(crate) login: Vec<Vec<u8>>,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
 }
 
-pub(super) trait Stream: Read + Write {}
+pub(crate) trait Stream: Read + Write {}
 
 impl<T: Read + Write> Stream for T {}
 
-pub(super) struct Connection {
-    pub(super) input: Input<Box<dyn Stream>>,
+pub(crate) struct Connection {
+    pub(crate) input: Input<Box<dyn Stream>>,
     socket: TcpStream,
     unsent: Vec<u8>,
     /// Whether the server has `PEXPIRETIME`, once that is known.
     has_expiry_times: Option<bool>,
 }
 
-/// A number is a text, too.
-pub(super) enum Reply {
+/// A reply from Redis. Integers are represented as text.
+pub(crate) enum Reply {
     Text(Vec<u8>),
     Error(String),
     Nothing,
     List(Vec<Self>),
 }
 
-/// The fields of `INFO`.
-pub(super) struct Info(pub(super) BTreeMap<String, String>);
+/// The fields of an `INFO` reply, by name.
+pub(crate) struct Info(pub(crate) BTreeMap<String, String>);
 
-/// A key and its payload. A key that does not exist has none.
-pub(super) type Dump = (FileKey, Option<Vec<u8>>);
+/// A key, as Redis has dumped it.
+pub(crate) struct Dump {
+    pub(crate) key: FileKey,
+    /// `None` if the key does not exist.
+    pub(crate) payload: Option<Vec<u8>>,
+}
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
@@ -87,7 +93,7 @@ impl From<io::Error> for Failure {
 }
 
 impl Server {
-    pub(super) fn parse(
+    pub(crate) fn parse(
         url: &str,
         options: &RedisTls,
         inputs: &ConfigInputs,
@@ -123,7 +129,7 @@ impl Server {
         })
     }
 
-    pub(super) fn connect(&self) -> Done<Connection> {
+    pub(crate) fn connect(&self) -> TransferResult<Connection> {
         let addrs = (self.addr.host.as_str(), self.addr.port).to_socket_addrs()?;
         let mut socket = Err(io::Error::from(io::ErrorKind::NotFound));
         for addr in addrs {
@@ -162,8 +168,8 @@ impl Server {
 }
 
 impl Connection {
-    /// Adds a command: words with spaces between them, and further arguments.
-    pub(super) fn queue(&mut self, words: &str, more: &[&[u8]]) {
+    /// Enqueues a command, given as space-separated `words` and `more` arguments.
+    pub(crate) fn queue(&mut self, words: &str, more: &[&[u8]]) {
         let all = || words.split(' ').map(str::as_bytes).chain(more.iter().copied());
         self.unsent.extend(format!("*{}\r\n", all().count()).bytes());
         for argument in all() {
@@ -173,22 +179,22 @@ impl Connection {
         }
     }
 
-    pub(super) fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.input.source.write_all(&std::mem::take(&mut self.unsent))?;
         self.input.source.flush()
     }
 
-    pub(super) fn call(&mut self, words: &str) -> Done<Reply> {
+    pub(crate) fn call(&mut self, words: &str) -> TransferResult<Reply> {
         self.queue(words, &[]);
         self.read()
     }
 
-    /// Whether something arrives within this time.
-    pub(super) fn has_input(&mut self, patience: Duration) -> Done<bool> {
+    /// Whether input arrives within this timeout.
+    pub(crate) fn has_input(&mut self, timeout: Duration) -> TransferResult<bool> {
         if !self.input.buffered().is_empty() {
             return Ok(true);
         }
-        self.socket.set_read_timeout(Some(patience))?;
+        self.socket.set_read_timeout(Some(timeout))?;
         let filled = self.input.fill(1);
         self.socket.set_read_timeout(Some(SILENCE))?;
         match filled {
@@ -197,8 +203,8 @@ impl Connection {
         }
     }
 
-    /// While Redis prepares a snapshot, it sends empty lines.
-    pub(super) fn read_line(&mut self) -> Done<String> {
+    /// Reads the next non-empty line. Redis sends empty lines while it prepares a snapshot.
+    pub(crate) fn read_line(&mut self) -> TransferResult<String> {
         self.flush()?;
         loop {
             if let line @ [_, ..] = read_line(&mut self.input)? {
@@ -207,54 +213,53 @@ impl Connection {
         }
     }
 
-    /// The next reply. An error that passes by itself counts as a broken connection.
-    pub(super) fn read(&mut self) -> Done<Reply> {
+    /// Reads the next reply. A transient error, such as `LOADING`, counts as a broken connection.
+    pub(crate) fn read(&mut self) -> TransferResult<Reply> {
         self.read_nested(0)
     }
 
-    fn read_nested(&mut self, depth: usize) -> Done<Reply> {
+    fn read_nested(&mut self, depth: usize) -> TransferResult<Reply> {
         let line = self.read_line()?;
-        let (kind, text) = line.split_at_checked(1).unwrap_or_default();
-        Ok(match (kind, text.parse::<u64>()) {
-            ("-", _)
-                if ["LOADING", "BUSY ", "NOMASTERLINK", "MASTERDOWN"]
-                    .iter()
-                    .any(|it| text.starts_with(it)) =>
-            {
-                return Err(Failure::Connection(text.to_owned()));
+        Ok(match Header::parse(line.as_bytes()) {
+            Header::Error(text) => {
+                let text = String::from_utf8_lossy(text).into_owned();
+                if TRANSIENT_ERRORS.iter().any(|it| text.starts_with(it)) {
+                    return Err(Failure::Connection(text));
+                }
+                Reply::Error(text)
             }
-            ("-", _) => Reply::Error(text.to_owned()),
-            ("+" | ":", _) => Reply::Text(text.into()),
-            ("$" | "*", _) if text == "-1" => Reply::Nothing,
-            ("$", Ok(len)) => Reply::Text(read_text(&mut self.input, len)?),
-            ("*", Ok(len)) if depth < MAX_DEPTH => {
-                Reply::List((0..len).map(|_| self.read_nested(depth + 1)).collect::<Done<_>>()?)
-            }
+            Header::Simple(text) | Header::Integer(text) => Reply::Text(text.into()),
+            Header::Nil => Reply::Nothing,
+            Header::Bulk(len) => Reply::Text(read_string(&mut self.input, len)?),
+            Header::Array(len) if depth < MAX_DEPTH => Reply::List(
+                (0..len).map(|_| self.read_nested(depth + 1)).collect::<TransferResult<_>>()?,
+            ),
             _ => return Err(self.input.invalid("no reply of Redis").into()),
         })
     }
 
-    pub(super) fn info(&mut self, section: &str) -> Done<Info> {
+    pub(crate) fn info(&mut self, section: &str) -> TransferResult<Info> {
         self.call(&format!("INFO {section}"))?.info()
     }
 
     /// The names on the next page of a scan. The cursor is `None` after the last one.
-    pub(super) fn scan(&mut self, cursor: &mut Option<String>) -> Done<Vec<Vec<u8>>> {
+    pub(crate) fn scan(&mut self, cursor: &mut Option<String>) -> TransferResult<Vec<Vec<u8>>> {
         let mut page =
             self.call(&format!("SCAN {} COUNT 200", cursor.take().unwrap_or_default()))?.list()?;
         *cursor = Some(page.next().unwrap_or(Reply::Nothing).string()?).filter(|it| it != "0");
         page.next().unwrap_or(Reply::Nothing).list()?.map(Reply::bytes).collect()
     }
 
-    /// Must come before [`queue_dump`](Self::queue_dump), when no reply is due.
-    pub(super) fn prepare_dumps(&mut self) -> Done {
+    /// Detects whether Redis has `PEXPIRETIME`. Must be called before [`queue_dump`](Self::queue_dump), when no reply
+    /// is pending.
+    pub(crate) fn prepare_dumps(&mut self) -> TransferResult {
         if self.has_expiry_times.is_none() {
             self.has_expiry_times = Some(self.call("PEXPIRETIME none")?.number().is_some());
         }
         Ok(())
     }
 
-    pub(super) fn queue_dump(&mut self, name: &[u8]) {
+    pub(crate) fn queue_dump(&mut self, name: &[u8]) {
         self.queue(
             if self.has_expiry_times == Some(true) { "PEXPIRETIME" } else { "PTTL" },
             &[name],
@@ -263,7 +268,7 @@ impl Connection {
     }
 
     /// The two replies to [`queue_dump`](Self::queue_dump).
-    pub(super) fn read_dump(&mut self, db: u64, name: Vec<u8>) -> Done<Dump> {
+    pub(crate) fn read_dump(&mut self, db: u64, name: Vec<u8>) -> TransferResult<Dump> {
         let (ms, base) = (
             parse_number(&self.read()?.bytes()?),
             if self.has_expiry_times == Some(true) { 0 } else { now().as_millis() },
@@ -276,8 +281,8 @@ impl Connection {
                 .map(|ms| Timestamp::from_millis(base.saturating_add(ms))),
         };
         match self.read()? {
-            Reply::Nothing => Ok((key, None)),
-            payload => Ok((key, Some(payload.bytes()?).filter(|_| ms != Some(-2)))),
+            Reply::Nothing => Ok(Dump { key, payload: None }),
+            payload => Ok(Dump { key, payload: Some(payload.bytes()?).filter(|_| ms != Some(-2)) }),
         }
     }
 }
@@ -291,23 +296,23 @@ impl Reply {
         })
     }
 
-    pub(super) fn bytes(self) -> Done<Vec<u8>> {
+    pub(crate) fn bytes(self) -> TransferResult<Vec<u8>> {
         if let Self::Text(text) = self { Ok(text) } else { Err(self.unexpected()) }
     }
 
-    pub(super) fn string(self) -> Done<String> {
+    pub(crate) fn string(self) -> TransferResult<String> {
         Ok(String::from_utf8_lossy(&self.bytes()?).into_owned())
     }
 
-    pub(super) fn number(self) -> Option<i64> {
+    pub(crate) fn number(self) -> Option<i64> {
         parse_number(&self.bytes().ok()?)
     }
 
-    pub(super) fn list(self) -> Done<std::vec::IntoIter<Self>> {
+    pub(crate) fn list(self) -> TransferResult<std::vec::IntoIter<Self>> {
         if let Self::List(all) = self { Ok(all.into_iter()) } else { Err(self.unexpected()) }
     }
 
-    pub(super) fn info(self) -> Done<Info> {
+    pub(crate) fn info(self) -> TransferResult<Info> {
         let field = |line: &str| {
             line.split_once(':').map(|(name, value)| (name.to_owned(), value.to_owned()))
         };
@@ -316,23 +321,23 @@ impl Reply {
 }
 
 impl Info {
-    pub(super) fn text(&self, name: &str) -> &str {
+    pub(crate) fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    pub(super) fn number(&self, name: &str) -> u64 {
+    pub(crate) fn number(&self, name: &str) -> u64 {
         self.text(name).parse().unwrap_or(0)
     }
 
     /// For lines such as `db0:keys=3,expires=1` with this prefix: the rest of the name, and the first number.
-    pub(super) fn counts(&self, prefix: &str) -> impl Iterator<Item = (&str, u64)> {
+    pub(crate) fn counts(&self, prefix: &str) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().filter_map(move |(name, value)| {
             Some((name.strip_prefix(prefix)?, value.split(['=', ',']).nth(1)?.parse().ok()?))
         })
     }
 
     /// The databases that have keys, and how many.
-    pub(super) fn databases(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn databases(&self) -> Vec<(u64, u64)> {
         self.counts("db").filter_map(|(db, keys)| Some((db.parse().ok()?, keys))).collect()
     }
 }

@@ -1,11 +1,13 @@
 //! Commands that add, list and remove the entries of a stream.
 
-use crate::adapters::resp::commands::context::{Context, Done, integer, is};
-use crate::adapters::resp::commands::events::Class;
-use crate::adapters::resp::protocol::reply::CommandError;
-use crate::domain::data::list::End;
-use crate::domain::data::stream::{Changes, NewId, Stream, StreamError, StreamId, Totals, Trim};
-use crate::domain::{Key, KeyType, Value};
+use lally_domain::types::list::End;
+use lally_domain::types::stream::{Changes, Stream, StreamError, Totals, Trim};
+use lally_domain::types::stream::{NewId, StreamId};
+use lally_domain::{Key, KeyType, Value};
+
+use crate::execution::context::{CommandResult, Context, integer, is};
+use crate::execution::events::Class;
+use crate::protocol::reply::CommandError;
 
 use super::ids;
 
@@ -16,21 +18,21 @@ const DEFAULT_LIMIT: usize = 10_000;
 #[derive(Default)]
 struct Options {
     trim: Option<Trim>,
-    /// Only an approximate trim has one.
+    /// The most entries that a trim removes. Only set for an approximate trim.
     limit: Option<usize>,
     must_exist: bool,
 }
 
 impl Context<'_> {
-    pub(super) fn stream(&mut self, key: &Key) -> Result<Stream, CommandError> {
+    pub(crate) fn stream(&mut self, key: &Key) -> Result<Stream, CommandError> {
         self.collection(key, KeyType::Stream).map(Stream::new)
     }
 
-    pub(super) fn change_stream(
+    pub(crate) fn change_stream(
         &mut self,
         key: &Key,
         changes: impl IntoIterator<Item = (Vec<u8>, Option<Value>)>,
-    ) -> Done {
+    ) -> CommandResult {
         for (name, value) in changes {
             match value {
                 Some(value) => self.data.set(&key.with_member(name)?, value)?,
@@ -64,7 +66,7 @@ impl From<StreamError> for CommandError {
 }
 
 impl Options {
-    /// Takes the options from the beginning of these arguments.
+    /// Parses the leading options, and advances `rest` past them.
     fn parse(rest: &mut &[&[u8]]) -> Result<Self, CommandError> {
         let count = |text, name| -> Result<usize, CommandError> {
             usize::try_from(integer(text)?)
@@ -113,14 +115,14 @@ impl Options {
         Ok(options)
     }
 
-    /// Returns how many entries it has removed.
-    fn trim(&self, c: &mut Context<'_>, key: &Key) -> Result<usize, CommandError> {
+    /// Trims the stream as the options specify. Returns the number of removed entries.
+    fn trim(&self, ctx: &mut Context<'_>, key: &Key) -> Result<usize, CommandError> {
         let Some(trim) = self.trim else { return Ok(0) };
-        let stream = c.stream(key)?;
+        let stream = ctx.stream(key)?;
         let names = stream.trimmed(trim, self.limit);
-        c.data.remove_elements(key, &names)?;
+        ctx.data.remove_elements(key, &names)?;
         if !names.is_empty() {
-            c.notify(Class::Stream, "xtrim", key);
+            ctx.notify(Class::Stream, "xtrim", key);
         }
         Ok(names.len())
     }
@@ -130,8 +132,8 @@ fn syntax(reason: &str) -> CommandError {
     format!("ERR syntax error, {reason}").into()
 }
 
-pub(crate) fn xadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let mut rest = &a[2..];
+pub(crate) fn xadd(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let mut rest = &args[2..];
     let options = Options::parse(&mut rest)?;
     let id = rest.first().map(|id| ids::new(id)).transpose()?;
     let id = id.filter(|_| rest.len() >= 3 && rest.len() % 2 == 1);
@@ -139,80 +141,80 @@ pub(crate) fn xadd(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
     if id == NewId::Exact(StreamId::ZERO) {
         return Err(CommandError::new("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let key = c.key(a[1])?;
-    let (stream, mut changes) = (c.stream(&key)?, Changes::new());
+    let key = ctx.key(args[1])?;
+    let (stream, mut changes) = (ctx.stream(&key)?, Changes::new());
     if options.must_exist && !stream.exists() {
-        c.reply.null();
+        ctx.reply.null();
         return Ok(());
     }
-    c.reply.id(stream.add(id, &rest[1..], &c.data.stream_writer(), &mut changes)?);
+    ctx.reply.id(stream.add(id, &rest[1..], &ctx.data.stream_writer(), &mut changes)?);
     // A snapshot would make the next change copy a part of the record.
     drop(stream);
-    c.change_stream(&key, changes)?;
-    c.notify(Class::Stream, "xadd", &key);
-    options.trim(c, &key).map(drop)
+    ctx.change_stream(&key, changes)?;
+    ctx.notify(Class::Stream, "xadd", &key);
+    options.trim(ctx, &key).map(drop)
 }
 
-pub(crate) fn xtrim(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let mut rest = &a[2..];
+pub(crate) fn xtrim(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let mut rest = &args[2..];
     let options = Options::parse(&mut rest)?;
     if !rest.is_empty() || options.must_exist {
         return Err(CommandError::SYNTAX);
     }
-    let count = options.trim(c, &c.key(a[1])?)?;
-    c.reply.count(count);
+    let count = options.trim(ctx, &ctx.key(args[1])?)?;
+    ctx.reply.count(count);
     Ok(())
 }
 
-pub(crate) fn xdel(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let key = c.key(a[1])?;
-    let (stream, mut changes) = (c.stream(&key)?, Changes::new());
-    let ids = a[2..].iter().filter(|_| stream.exists()).map(|id| ids::exact(id));
+pub(crate) fn xdel(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let key = ctx.key(args[1])?;
+    let (stream, mut changes) = (ctx.stream(&key)?, Changes::new());
+    let ids = args[2..].iter().filter(|_| stream.exists()).map(|id| ids::exact(id));
     let names = stream.delete(ids.collect::<Result<_, _>>()?, &mut changes);
-    c.data.remove_elements(&key, &names)?;
-    c.change_stream(&key, changes)?;
+    ctx.data.remove_elements(&key, &names)?;
+    ctx.change_stream(&key, changes)?;
     if !names.is_empty() {
-        c.notify(Class::Stream, "xdel", &key);
+        ctx.notify(Class::Stream, "xdel", &key);
     }
-    c.reply.count(names.len());
+    ctx.reply.count(names.len());
     Ok(())
 }
 
-pub(crate) fn xlen(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let stream = c.stream(&c.key(a[1])?)?;
-    c.reply.count(stream.length());
+pub(crate) fn xlen(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let stream = ctx.stream(&ctx.key(args[1])?)?;
+    ctx.reply.count(stream.length());
     Ok(())
 }
 
-pub(crate) fn xrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    range(c, a, End::Left)
+pub(crate) fn xrange(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    range(ctx, args, End::Left)
 }
 
-pub(crate) fn xrevrange(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    range(c, a, End::Right)
+pub(crate) fn xrevrange(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    range(ctx, args, End::Right)
 }
 
-fn range(c: &mut Context<'_>, a: &[&[u8]], from: End) -> Done {
-    let (start, end) = if from == End::Left { (a[2], a[3]) } else { (a[3], a[2]) };
+fn range(ctx: &mut Context<'_>, args: &[&[u8]], from: End) -> CommandResult {
+    let (start, end) = if from == End::Left { (args[2], args[3]) } else { (args[3], args[2]) };
     let (ids, mut count) = (ids::start(start)?..=ids::end(end)?, usize::MAX);
-    for option in a[4..].chunks(2) {
+    for option in args[4..].chunks(2) {
         count = match option {
             [name, count] if is(name, "COUNT") => usize::try_from(integer(count)?).unwrap_or(0),
             _ => return Err(CommandError::SYNTAX),
         };
     }
-    let stream = c.stream(&c.key(a[1])?)?;
+    let stream = ctx.stream(&ctx.key(args[1])?)?;
     if count == 0 && stream.exists() {
-        c.reply.null_array();
+        ctx.reply.null_array();
     } else {
-        c.reply.entries(&from.first(stream.range(ids)).take(count).collect::<Vec<_>>());
+        ctx.reply.entries(&from.first(stream.range(ids)).take(count).collect::<Vec<_>>());
     }
     Ok(())
 }
 
-pub(crate) fn xsetid(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let (last_id, mut added, mut max_deleted) = (ids::exact(a[2])?, None, None);
-    for option in a[3..].chunks(2) {
+pub(crate) fn xsetid(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let (last_id, mut added, mut max_deleted) = (ids::exact(args[2])?, None, None);
+    for option in args[3..].chunks(2) {
         match option {
             [name, count] if is(name, "ENTRIESADDED") => added = Some(integer(count)?),
             [name, id] if is(name, "MAXDELETEDID") => max_deleted = Some(ids::exact(id)?),
@@ -227,14 +229,14 @@ pub(crate) fn xsetid(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
             ));
         }
     }
-    let key = c.key(a[1])?;
-    let stream = Some(c.stream(&key)?).filter(Stream::exists).ok_or(CommandError::NO_SUCH_KEY)?;
+    let key = ctx.key(args[1])?;
+    let stream = Some(ctx.stream(&key)?).filter(Stream::exists).ok_or(CommandError::NO_SUCH_KEY)?;
     let (before, mut changes) = (stream.totals(), Changes::new());
     let max_deleted = max_deleted.filter(|id| *id > StreamId::ZERO).unwrap_or(before.max_deleted);
     let added = added.unwrap_or(before.added);
     stream.set_totals(Totals { last_id, added, max_deleted }, &mut changes)?;
-    c.change_stream(&key, changes)?;
-    c.notify(Class::Stream, "xsetid", &key);
-    c.reply.ok();
+    ctx.change_stream(&key, changes)?;
+    ctx.notify(Class::Stream, "xsetid", &key);
+    ctx.reply.ok();
     Ok(())
 }

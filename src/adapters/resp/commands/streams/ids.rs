@@ -2,18 +2,20 @@
 
 use std::io::Write;
 
-use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::domain::data::stream::{NewId, StreamEntry, StreamId};
+use lally_domain::types::stream::StreamEntry;
+use lally_domain::types::stream::{NewId, StreamId};
+
+use crate::protocol::reply::{CommandError, Reply};
 
 const INVALID: CommandError =
     CommandError::new("ERR Invalid stream ID specified as stream command argument");
 
-pub(super) fn exact(text: &[u8]) -> Result<StreamId, CommandError> {
+pub(crate) fn exact(text: &[u8]) -> Result<StreamId, CommandError> {
     StreamId::parse(text, 0).ok_or(INVALID)
 }
 
-/// An id that may also be `-` or `+`.
-pub(super) fn bound(text: &[u8], default_sequence: u64) -> Result<StreamId, CommandError> {
+/// Parses an id that may also be `-` (the lowest) or `+` (the highest).
+pub(crate) fn bound(text: &[u8], default_sequence: u64) -> Result<StreamId, CommandError> {
     match text {
         b"-" => Ok(StreamId::ZERO),
         b"+" => Ok(StreamId::MAX),
@@ -21,29 +23,29 @@ pub(super) fn bound(text: &[u8], default_sequence: u64) -> Result<StreamId, Comm
     }
 }
 
-/// The first id of a range.
-pub(super) fn start(text: &[u8]) -> Result<StreamId, CommandError> {
+/// Parses the start of a range. A leading `(` makes it exclusive.
+pub(crate) fn start(text: &[u8]) -> Result<StreamId, CommandError> {
     let Some(excluded) = text.strip_prefix(b"(") else { return bound(text, 0) };
     exact(excluded)?.next().ok_or(CommandError::new("ERR invalid start ID for the interval"))
 }
 
-/// The last id of a range.
-pub(super) fn end(text: &[u8]) -> Result<StreamId, CommandError> {
+/// Parses the end of a range. A leading `(` makes it exclusive.
+pub(crate) fn end(text: &[u8]) -> Result<StreamId, CommandError> {
     let Some(excluded) = text.strip_prefix(b"(") else { return bound(text, u64::MAX) };
     let excluded = StreamId::parse(excluded, u64::MAX).ok_or(INVALID)?;
     excluded.previous().ok_or(CommandError::new("ERR invalid end ID for the interval"))
 }
 
-pub(super) fn new(text: &[u8]) -> Result<NewId, CommandError> {
+pub(crate) fn new(text: &[u8]) -> Result<NewId, CommandError> {
     match text.strip_suffix(b"-*") {
         _ if text == b"*" => Ok(NewId::Generated),
-        Some(ms) if !ms.contains(&b'-') => Ok(NewId::Within(exact(ms)?.0)),
+        Some(ms) if !ms.contains(&b'-') => Ok(NewId::Within(exact(ms)?.millis)),
         _ => exact(text).map(NewId::Exact),
     }
 }
 
 impl Reply {
-    pub(super) fn id(&mut self, id: StreamId) {
+    pub(crate) fn id(&mut self, id: StreamId) {
         let mut text = [0; 41];
         let mut rest = &mut text[..];
         write!(rest, "{id}").ok();
@@ -51,14 +53,14 @@ impl Reply {
         self.bulk(&text[..text.len() - unused]);
     }
 
-    pub(super) fn entry(&mut self, entry: &StreamEntry<'_>) {
+    pub(crate) fn entry(&mut self, entry: &StreamEntry<'_>) {
         self.array(2);
         self.id(entry.id);
         self.array(entry.fields().count());
         entry.fields().for_each(|field| self.bulk(field));
     }
 
-    pub(super) fn entries(&mut self, entries: &[StreamEntry<'_>]) {
+    pub(crate) fn entries(&mut self, entries: &[StreamEntry<'_>]) {
         self.array(entries.len());
         for entry in entries {
             self.entry(entry);

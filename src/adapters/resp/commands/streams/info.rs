@@ -1,39 +1,42 @@
 //! `XINFO`: describes a stream, its groups and their consumers.
 
-use crate::adapters::resp::commands::context::{Context, Done, integer, is};
-use crate::adapters::resp::commands::subcommands::{push_help, unknown_subcommand, wrong_options};
-use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::domain::data::stream::{Group, Stream, StreamId};
+use lally_domain::types::stream::Group;
+use lally_domain::types::stream::Stream;
+use lally_domain::types::stream::StreamId;
+
+use crate::execution::context::{CommandResult, Context, integer, is};
+use crate::protocol::reply::{CommandError, Reply};
+use crate::table::subcommands::{push_help, unknown_subcommand, wrong_options};
 
 use super::groups::{idle, no_group_in};
 
 /// How many entries `FULL` lists, unless the client gives a count.
 const DEFAULT_COUNT: usize = 10;
 
-pub(crate) fn xinfo(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let name = &*String::from_utf8_lossy(a[1]).to_ascii_lowercase();
-    match (name, a.len()) {
+pub(crate) fn xinfo(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let name = &*String::from_utf8_lossy(args[1]).to_ascii_lowercase();
+    match (name, args.len()) {
         ("stream", 3..) | ("groups", 3) | ("consumers", 4) => {}
         ("help", 2) => {
-            push_help(&mut c.reply, "xinfo");
+            push_help(&mut ctx.reply, "xinfo");
             return Ok(());
         }
-        _ => return Err(unknown_subcommand("xinfo", a[1])),
+        _ => return Err(unknown_subcommand("xinfo", args[1])),
     }
-    let stream = c.stream(&c.key(a[2])?)?;
-    match (name, &a[3..]) {
+    let stream = ctx.stream(&ctx.key(args[2])?)?;
+    match (name, &args[3..]) {
         _ if !stream.exists() => return Err(CommandError::NO_SUCH_KEY),
-        ("groups", _) => groups(&mut c.reply, &stream),
+        ("groups", _) => groups(&mut ctx.reply, &stream),
         ("consumers", _) => {
-            consumers(c, &stream.group(a[3]).ok_or_else(|| no_group_in(a[2], a[3]))?);
+            consumers(ctx, &stream.group(args[3]).ok_or_else(|| no_group_in(args[2], args[3]))?);
         }
-        (_, []) => summary(&mut c.reply, &stream),
-        (_, [word]) if is(word, "FULL") => full(&mut c.reply, &stream, DEFAULT_COUNT),
+        (_, []) => summary(&mut ctx.reply, &stream),
+        (_, [word]) if is(word, "FULL") => full(&mut ctx.reply, &stream, DEFAULT_COUNT),
         (_, [word, name, count]) if is(word, "FULL") && is(name, "COUNT") => {
             let count = usize::try_from(integer(count)?).unwrap_or(DEFAULT_COUNT);
-            full(&mut c.reply, &stream, if count == 0 { usize::MAX } else { count });
+            full(&mut ctx.reply, &stream, if count == 0 { usize::MAX } else { count });
         }
-        _ => return Err(wrong_options("xinfo", a[1])),
+        _ => return Err(wrong_options("xinfo", args[1])),
     }
     Ok(())
 }
@@ -44,7 +47,7 @@ fn field<'r>(reply: &'r mut Reply, name: &str) -> &'r mut Reply {
     reply
 }
 
-/// Begins the map of a stream, which has so many fields more.
+/// Writes the map header and the common fields of a stream. The caller must write `more` further fields.
 fn totals(reply: &mut Reply, stream: &Stream, more: usize) {
     let totals = stream.totals();
     reply.map(7 + more);
@@ -91,7 +94,7 @@ fn full(reply: &mut Reply, stream: &Stream, count: usize) {
     }
 }
 
-/// Three fields.
+/// Writes three fields: `last-delivered-id`, `entries-read` and `lag`.
 fn progress(reply: &mut Reply, group: &Group<'_>) {
     field(reply, "last-delivered-id").id(group.last_id());
     for (name, count) in [("entries-read", group.entries_read()), ("lag", group.lag())] {
@@ -102,7 +105,7 @@ fn progress(reply: &mut Reply, group: &Group<'_>) {
     }
 }
 
-/// Two fields.
+/// Writes two fields: `pel-count` and `pending`.
 fn pending(reply: &mut Reply, group: &Group<'_>, consumer: Option<&[u8]>, count: usize) {
     let all = group.pending_in(StreamId::ZERO..=StreamId::MAX, consumer);
     let listed: Vec<_> = all.take(count).collect();
@@ -131,12 +134,12 @@ fn groups(reply: &mut Reply, stream: &Stream) {
     }
 }
 
-fn consumers(c: &mut Context<'_>, group: &Group<'_>) {
+fn consumers(ctx: &mut Context<'_>, group: &Group<'_>) {
     let consumers: Vec<_> = group.consumers().collect();
-    c.reply.array(consumers.len());
+    ctx.reply.array(consumers.len());
     for (name, consumer) in consumers {
-        let inactive = consumer.active.map_or(-1, |active| idle(c, active));
-        let (idle, reply) = (idle(c, consumer.seen), &mut c.reply);
+        let inactive = consumer.active.map_or(-1, |active| idle(ctx, active));
+        let (idle, reply) = (idle(ctx, consumer.seen), &mut ctx.reply);
         reply.map(4);
         field(reply, "name").bulk(&name);
         field(reply, "pending").count(group.count_pending(Some(&name)));

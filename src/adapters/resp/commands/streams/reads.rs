@@ -1,22 +1,27 @@
 //! `XREAD` and `XREADGROUP`.
 //!
-//! A blocked client sends its command again when it is woken. By then, `$` stands for another id. So an `XREAD` that has to wait
-//! gives its ids to the connection, in place of a reply.
+//! A blocked command is executed again when its client is woken. By then, `$` would mean another id. So an `XREAD`
+//! that blocks returns its resolved ids to the connection instead of a reply.
 
 use std::time::Duration;
 
-use crate::adapters::resp::commands::context::{Context, Done, integer, is};
-use crate::adapters::resp::protocol::numbers::parse_integer;
-use crate::adapters::resp::protocol::reply::{CommandError, Reply};
-use crate::domain::data::stream::{Awaited, Changes, Group, Pending, StreamEntry, StreamId};
+use lally_domain::types::stream::Awaited;
+use lally_domain::types::stream::Changes;
+use lally_domain::types::stream::StreamEntry;
+use lally_domain::types::stream::StreamId;
+use lally_domain::types::stream::{Group, Pending};
+
+use crate::execution::context::{CommandResult, Context, integer, is};
+use crate::protocol::numbers::parse_integer;
+use crate::protocol::reply::{CommandError, Reply};
 
 use super::groups::{check_name, no_group, touch};
 use super::ids;
 
-/// The arguments of both commands.
+/// The parsed arguments of `XREAD` or `XREADGROUP`.
 #[derive(Default)]
 pub(crate) struct Read<'a, 'b> {
-    /// Zero if it does not wait, and `None` if it waits for ever.
+    /// How long the command blocks. Zero means not at all, and `None` means forever.
     pub(crate) timeout: Option<Duration>,
     count: usize,
     /// The group and the consumer.
@@ -78,7 +83,7 @@ impl<'a, 'b> Read<'a, 'b> {
         Ok(read)
     }
 
-    /// Each key, with what the client with this id waits for in it.
+    /// Returns each key with the event that this blocked client waits for.
     pub(crate) fn awaited(&self, client: u64) -> impl Iterator<Item = (&'a [u8], Awaited<'a>)> {
         self.keys.iter().zip(self.ids).map(move |(key, id)| match self.group {
             Some((group, _)) => (*key, Awaited::Delivery(group)),
@@ -91,18 +96,18 @@ fn timeout(ms: &[u8]) -> Result<Option<Duration>, CommandError> {
     match parse_integer(ms) {
         None => Err(CommandError::new("ERR timeout is not an integer or out of range")),
         Some(..=-1) => Err(CommandError::new("ERR timeout is negative")),
-        // Longer ones are more than 60 years.
+        // Longer timeouts exceed 60 years, and count as infinite.
         Some(ms @ 1..=0x200_0000_0000) => Ok(Some(Duration::from_millis(ms.unsigned_abs()))),
         Some(_) => Ok(None),
     }
 }
 
-pub(crate) fn xread(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let read = Read::parse(a)?;
-    c.may_wait &= read.timeout != Some(Duration::ZERO);
-    let (begun, mut found, mut resolved) = (c.reply.bytes.len(), 0, Vec::new());
+pub(crate) fn xread(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let read = Read::parse(args)?;
+    ctx.may_wait &= read.timeout != Some(Duration::ZERO);
+    let (begun, mut found, mut resolved) = (ctx.reply.bytes.len(), 0, Vec::new());
     for (name, id) in read.keys.iter().zip(read.ids) {
-        let stream = c.stream(&c.key(name)?)?;
+        let stream = ctx.stream(&ctx.key(name)?)?;
         let after = match *id {
             b"$" => stream.totals().last_id,
             b"+" => {
@@ -118,52 +123,52 @@ pub(crate) fn xread(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
         resolved.push(after);
         let entries: Vec<_> = stream.after(after, StreamId::MAX).take(read.count).collect();
         if !entries.is_empty() {
-            begin_stream(&mut c.reply, name, &mut found);
-            c.reply.entries(&entries);
+            begin_stream(&mut ctx.reply, name, &mut found);
+            ctx.reply.entries(&entries);
         }
     }
-    if found == 0 && c.may_wait {
-        c.reply.retry_with(&resolved);
+    if found == 0 && ctx.may_wait {
+        ctx.reply.retry_with(&resolved);
     } else {
-        end_streams(&mut c.reply, begun, found);
+        end_streams(&mut ctx.reply, begun, found);
     }
     Ok(())
 }
 
-pub(crate) fn xreadgroup(c: &mut Context<'_>, a: &[&[u8]]) -> Done {
-    let read = Read::parse(a)?;
-    c.may_wait &= read.timeout != Some(Duration::ZERO);
+pub(crate) fn xreadgroup(ctx: &mut Context<'_>, args: &[&[u8]]) -> CommandResult {
+    let read = Read::parse(args)?;
+    ctx.may_wait &= read.timeout != Some(Duration::ZERO);
     let (group, consumer) = read.group.unwrap_or_default();
     check_name(consumer)?;
-    let (begun, mut found, time) = (c.reply.bytes.len(), 0, c.now_ms());
+    let (begun, mut found, time) = (ctx.reply.bytes.len(), 0, ctx.now_ms());
     for (name, id) in read.keys.iter().zip(read.ids) {
-        let key = c.key(name)?;
-        let (stream, mut changes) = (c.stream(&key)?, Changes::new());
+        let key = ctx.key(name)?;
+        let (stream, mut changes) = (ctx.stream(&key)?, Changes::new());
         let missing = || no_group(name, group, " in XREADGROUP with GROUP option");
         let group = stream.group(group).ok_or_else(missing)?;
         let mut got_any = false;
         if let Some(first) = history_start(id)? {
-            begin_stream(&mut c.reply, name, &mut found);
+            begin_stream(&mut ctx.reply, name, &mut found);
             let pending = group.pending_in(first..=StreamId::MAX, Some(consumer)).take(read.count);
             let pending: Vec<_> = pending.map(|it| (it, stream.get(it.id))).collect();
-            deliver_again(c, &group, &pending, &mut changes);
+            deliver_again(ctx, &group, &pending, &mut changes);
         } else {
-            let entries = group.deliver(read.count, &c.data.stream_writer(), &mut changes);
+            let entries = group.deliver(read.count, &ctx.data.stream_writer(), &mut changes);
             for &StreamEntry { id, .. } in entries.iter().filter(|_| !read.is_acknowledged) {
                 group.set_pending(Pending { id, consumer, time, deliveries: 1 }, &mut changes);
-                // At once, so that the limits of memory apply.
-                c.change_stream(&key, changes.drain(..))?;
+                // Apply each change immediately, so that memory limits are enforced.
+                ctx.change_stream(&key, changes.drain(..))?;
                 got_any = true;
             }
             if !entries.is_empty() {
-                begin_stream(&mut c.reply, name, &mut found);
-                c.reply.entries(&entries);
+                begin_stream(&mut ctx.reply, name, &mut found);
+                ctx.reply.entries(&entries);
             }
         }
-        touch(c, &key, &group, consumer, got_any, &mut changes);
-        c.change_stream(&key, changes)?;
+        touch(ctx, &key, &group, consumer, got_any, &mut changes);
+        ctx.change_stream(&key, changes)?;
     }
-    end_streams(&mut c.reply, begun, found);
+    end_streams(&mut ctx.reply, begun, found);
     Ok(())
 }
 
@@ -180,21 +185,21 @@ fn history_start(id: &[u8]) -> Result<Option<StreamId>, CommandError> {
 }
 
 fn deliver_again(
-    c: &mut Context<'_>,
+    ctx: &mut Context<'_>,
     group: &Group<'_>,
     pending: &[(Pending<'_>, Option<StreamEntry<'_>>)],
     changes: &mut Changes,
 ) {
-    c.reply.array(pending.len());
+    ctx.reply.array(pending.len());
     for (pending, entry) in pending {
         if let Some(entry) = entry {
             let deliveries = pending.deliveries.saturating_add(1);
-            group.set_pending(Pending { time: c.now_ms(), deliveries, ..*pending }, changes);
-            c.reply.entry(entry);
+            group.set_pending(Pending { time: ctx.now_ms(), deliveries, ..*pending }, changes);
+            ctx.reply.entry(entry);
         } else {
-            c.reply.array(2);
-            c.reply.id(pending.id);
-            c.reply.null_array();
+            ctx.reply.array(2);
+            ctx.reply.id(pending.id);
+            ctx.reply.null_array();
         }
     }
 }
@@ -207,7 +212,7 @@ fn begin_stream(reply: &mut Reply, name: &[u8], found: &mut usize) {
     reply.bulk(name);
 }
 
-/// Puts the number of streams before them.
+/// Inserts the reply header, which has the number of streams, before the streams already written.
 fn end_streams(reply: &mut Reply, begun: usize, found: usize) {
     let end = reply.bytes.len();
     match found {

@@ -1,7 +1,0 @@
-//! The clock that gives versions to writes, and how members agree on the time.
-
-pub(crate) mod clock_corrector;
-pub(crate) mod clock_refusals;
-pub(crate) mod clock_skew;
-pub(crate) mod hybrid_clock;
-pub(crate) mod node_clock;
